@@ -14,9 +14,7 @@ from sqlalchemy import insert
 
 from collegium.common.access.audit_log import AuditLogRow
 from contracts.audit.log import AuditEntry, AuditRow
-from contracts.protocol import events
 from contracts.protocol.settlement import Fault
-from contracts.protocol.signatures import derive_address
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
@@ -24,17 +22,11 @@ from orchestrator.chain.projection.state import ResultState
 from orchestrator.web.services import Services
 from tests.bench._rows import Row
 from tests.bench._size import TINY
-from tests.support.dashboard_scenario import (
-    BIRS,
-    NAMES,
-    TASK,
-    Scenario,
-    create_test_app,
-    digest,
-    signed_in_client,
-)
+from tests.support.dashboard_scenario import BIRS, NAMES, Scenario, create_test_app, signed_in_client
 from tests.support.dashboard_showcase import PAGES, ShowcasePage, populate_showcase, report_status
 from tests.support.databases import statements
+from tests.support.memory_consortium import TASK, digest
+from tests.support.orchestrator_rig import Network
 
 NETWORKS, ROUNDS, AUDIT_ROWS = (10, 6, 100) if TINY else (40, 200, 100_000)
 PROPOSERS, VOTERS = 4, 8
@@ -89,9 +81,12 @@ def _time_ms(browser: TestClient, path: str) -> float:
 
 
 def _grow(scenario: Scenario, services: Services) -> None:
-    more = [derive_address(bytes([20 + number]) * 32) for number in range(NETWORKS - len(NAMES))]
-    scenario.emit(*(events.NodeAdmitted(node, node, 10 + place, 0) for place, node in enumerate(more)))
-    scenario.emit(*(events.Approved(TASK, node, digest("policy"), 0, 0, "0x") for node in more))
+    networks = [Network(f"more {number}") for number in range(NETWORKS - len(NAMES))]
+    with scenario.batched():
+        for network in networks:
+            scenario.admit(network)
+            scenario.approve(network.address)
+    more = [each.address for each in networks]
     nodes = [*NAMES, *more]
     for node in more:
         report_status(services, node)

@@ -48,15 +48,15 @@ def end_sessions(scenario: Scenario) -> None:
 
 def test_only_what_has_changed_is_touched(scenario: Scenario, hub: Hub, tabs: Tabs) -> None:
     scenario.set_up_task()
-    scenario.play_round(1)
+    scenario.play_round()
     page = tabs.open(hub.url, open_session(scenario, "auditor"))
     with served(hub.app, hub.port):
         go_live(page, "/tasks/1")
         page.get_by_text("Technical details").press("Enter")
         kept = "[document.querySelector('h1'), document.querySelector('canvas'), document.activeElement]"
         page.evaluate(f"void (window.kept = {kept})")
-        scenario.play_round(2)
-        scenario.request(3)
+        scenario.play_round()
+        scenario.request()
         expect(page.locator(".lead")).to_contain_text(
             message("summary-task-loss", change="−0.875") + " Round 3 of 3"
         )
@@ -77,12 +77,12 @@ def test_a_lost_connection_is_said_and_what_was_missed_arrives(
     with served(hub.app, hub.port):
         go_live(page, "/")
     expect(page.get_by_text(message("live-lost"))).to_be_visible()
-    scenario.request(1)
+    scenario.request()
     with served(hub.app, hub.port):
         expect(page.get_by_text("Round 1 of 3")).to_be_visible()
         expect(page.locator("[data-live=live]")).to_be_visible()
         end_sessions(scenario)
-        scenario.draw(1)
+        scenario.advance()
         expect(page).to_have_url(f"{hub.url}/login")
 
 

@@ -2,7 +2,6 @@
 
 from pathlib import Path
 
-import pytest
 from playwright.sync_api import Page, expect
 
 from contracts.api.statistics import DatasetStatistics
@@ -10,9 +9,9 @@ from contracts.digests import sha256_digest
 from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.governance.drafts.service import DraftService
 from tests.browser.chromium import Tabs, served, violations
-from tests.support import dashboard_scenario
-from tests.support.dashboard_scenario import AARE, BIRS, Scenario, create_test_app, digest, open_session
+from tests.support.dashboard_scenario import AARE, BIRS, SPEC, Scenario, create_test_app, open_session
 from tests.support.dashboard_showcase import add_task_template
+from tests.support.memory_consortium import digest
 from tests.support.orchestrator_rig import INITIAL_ADAPTER, task_spec
 from tests.support.task_specs import changed, to_tabular
 
@@ -31,17 +30,11 @@ def check(page: Page, text: str) -> None:
     assert violations(page) == []
 
 
-def test_a_tabular_task_in_the_dashboard(tabs: Tabs, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    spec = changed(to_tabular(dashboard_scenario.SPEC), name="earlier")
-    monkeypatch.setattr(dashboard_scenario, "SPEC", spec)
-    monkeypatch.setattr(
-        dashboard_scenario, "TERMS", dashboard_scenario.TERMS.model_copy(update={"spec_digest": spec.digest})
-    )
-    scenario, port = Scenario(tmp_path), reserve_port()
+def test_a_tabular_task_in_the_dashboard(tabs: Tabs, tmp_path: Path) -> None:
+    scenario, port = Scenario(tmp_path, spec=changed(to_tabular(SPEC), name="earlier")), reserve_port()
     app = create_test_app(scenario, public_url=(url := f"http://localhost:{port}"))
     scenario.set_up_task()
-    scenario.train(1)
-    scenario.vote(1)
+    scenario.play_round()
     scenario.validate(1, accuracy=0.871)
     add_task_template(scenario, template := to_tabular(task_spec()))
     for data in (template.canonical_bytes(), INITIAL_ADAPTER):

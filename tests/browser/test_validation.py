@@ -2,39 +2,33 @@
 
 from pathlib import Path
 
-import pytest
 from playwright.sync_api import expect
 
 from contracts.validation.results import VALIDATION_FILE, Validation
 from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.models.validation import ValidationService
 from tests.browser.chromium import NARROW, Tabs, served, violations
-from tests.support import dashboard_scenario
 from tests.support.dashboard_scenario import (
     AARE,
     BIRS,
     CASSARATE,
     NAMES,
-    TERMS,
+    SPEC,
     Scenario,
     create_test_app,
-    digest,
     open_session,
 )
+from tests.support.memory_consortium import digest
 from tests.support.task_specs import to_tabular
 from tests.support.validation_reports import build_report
 
 
-def test_from_the_model_page_to_the_report(
-    tabs: Tabs, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    spec, model = to_tabular(dashboard_scenario.SPEC), digest("aggregate 1")
-    monkeypatch.setattr(dashboard_scenario, "SPEC", spec)
-    monkeypatch.setattr(dashboard_scenario, "TERMS", TERMS.model_copy(update={"spec_digest": spec.digest}))
-    scenario, port = Scenario(tmp_path), reserve_port()
+def test_from_the_model_page_to_the_report(tabs: Tabs, tmp_path: Path) -> None:
+    spec, model = to_tabular(SPEC), digest("aggregate 1")
+    scenario, port = Scenario(tmp_path, spec=spec), reserve_port()
     app = create_test_app(scenario, public_url=(url := f"http://localhost:{port}"))
     scenario.set_up_task()
-    scenario.play_round(1)
+    scenario.play_round()
     for seed, node in enumerate((AARE, BIRS)):
         app.state.services[ValidationService].record(
             1, node, build_report(spec.digest, model, seed, 1 + seed / 2)

@@ -62,9 +62,9 @@ def test_crashes_never_change_a_signed_reply(
             for kind, messages in messages_by_kind.items():
                 assert all(message == messages[0] for message in messages), kind
             # No node missed a deadline: the phases are long enough for every crash.
-            assert node.address in sim.chain.attestations
-            assert sim.chain.reveals[node.address].commitment == sim.chain.commits[node.address].commitment
-        for node in sim.chain.proposers:
+            assert node.address in sim.round.attestations
+            assert sim.round.reveals[node.address] == node.stored_scores()
+        for node in sim.proposers:
             # Training is repeated only if the node crashed before it stored the result.
             points = crashes[list(sim.nodes).index(node)]
             lost = sum(point in ("after the work", "before the record") for point in points)
@@ -80,4 +80,4 @@ def test_node_that_always_crashes_does_not_block_the_others(points: list[CrashPo
         doomed.crash.points = points[:1] * 1000
 
         assert sim.coordinate() is Phase.FINAL
-        assert sim.chain.attestations.keys() >= set(sim.nodes) - {doomed.address}
+        assert sim.round.attestations.keys() >= set(sim.nodes) - {doomed.address}

@@ -1,19 +1,19 @@
 """For any input, the signer signs at most one message of each kind, and only for the current round."""
 
 import json
-from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from contracts.protocol.messages import Proposal
 from contracts.protocol.phase import Phase
 from contracts.protocol.signatures import recover_signer
-from contracts.protocol.views import RoundView
-from tests.support.global_sim import DOMAIN, ROUND, TASK, Sim, SimRound
+from tests.support.global_sim import ROUND, Sim
+from tests.support.memory_consortium import DOMAIN, TASK
 from tier_global.signer.rules import SignatureLog, ValidatingSigner
 from tier_global.signer.signing import KeySigner
 from tier_global.signer.unix_socket import handle_request
@@ -26,15 +26,9 @@ JSON = st.recursive(
 )
 
 
-class SingleRoundChain(SimRound):
-    """A simulated chain that has only one round."""
-
-    def __init__(self, chain: SimRound) -> None:
-        self.__dict__ = chain.__dict__
-
-    def round(self, task: int, round_number: int) -> RoundView:
-        facts = super().round(TASK, ROUND)
-        return facts if (task, round_number) == (TASK, ROUND) else replace(facts, phase=Phase.NONE)
+@pytest.fixture(scope="module")
+def sim(tmp_path_factory: pytest.TempPathFactory) -> Sim:
+    return Sim(tmp_path_factory.mktemp("sim"), phase=Phase.TRAINING)
 
 
 @settings(max_examples=60, deadline=None)
@@ -62,18 +56,15 @@ class SingleRoundChain(SimRound):
         max_size=20,
     ),
 )
-def test_only_one_proposal_of_the_round_is_ever_signed(requests: list[Any]) -> None:
+def test_only_one_proposal_of_the_round_is_ever_signed(sim: Sim, requests: list[Any]) -> None:
     with TemporaryDirectory() as folder:
-        sim = Sim(Path(folder))
-        sim.chain._enter(Phase.TRAINING)
-        chain = SingleRoundChain(sim.chain)
         addresses = list(sim.nodes)
-        key = sim.nodes[sim.chain.proposers[0]].key
+        key = sim.nodes[sim.proposers[0]].key
         right = {
             "node": key.address,
             "task": TASK,
             "round": ROUND,
-            "context": sim.chain.context,
+            "context": sim.round.context,
         }
         signed = set()
         for request in requests:
@@ -85,9 +76,7 @@ def test_only_one_proposal_of_the_round_is_ever_signed(requests: list[Any]) -> N
                     message["node"] = addresses[message["node"] % len(addresses)]
                 data = json.dumps(request | {"message": message}).encode()
             with SignatureLog(Path(folder) / "signed.sqlite") as record:
-                signer = ValidatingSigner(
-                    KeySigner(key.address, key, DOMAIN), DOMAIN, chain, sim.clock, record
-                )
+                signer = ValidatingSigner(KeySigner(key.address, key, DOMAIN), DOMAIN, sim.view, sim, record)
                 reply = handle_request(data, signer)
             if reply.signature is not None:
                 proposal = Proposal.parse(json.loads(data)["message"])

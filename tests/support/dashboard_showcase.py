@@ -1,6 +1,5 @@
 """A synthetic consortium with content on every dashboard page, and the list of those pages."""
 
-from contextlib import nullcontext
 from dataclasses import dataclass
 
 from fastapi import FastAPI
@@ -11,9 +10,9 @@ from contracts.api.identity import Role
 from contracts.api.lifecycle import NetworkTask
 from contracts.api.status import EgressSummary, JobProgress, NetworkStatus
 from contracts.digests import ZERO_DIGEST
-from contracts.protocol import events
-from contracts.protocol.governance_actions import Pause
+from contracts.protocol.governance_actions import CreateTask, Pause
 from contracts.protocol.messages import Enrolment
+from contracts.protocol.phase import Phase
 from contracts.protocol.signatures import derive_address
 from contracts.protocol.terms import DAY_S
 from contracts.task import TaskSpec
@@ -35,23 +34,20 @@ from tests.support.dashboard_scenario import (
     AARE,
     BIRS,
     CASSARATE,
-    DEPLOYMENT,
     DOUBS,
     HONEST,
-    MEMBER_KEYS,
     NAMES,
     POISONED,
     SPEC,
-    TASK,
     TERMS,
-    TOKEN,
     WITHOUT_BIRS,
     Scenario,
-    digest,
 )
+from tests.support.memory_consortium import TASK, digest
+from tests.support.orchestrator_rig import COUNCIL_KEYS, DEPLOYMENT, TOKEN, Network
 from tests.support.task_specs import changed
 
-NEWCOMER_KEY = bytes([9]) * 32
+NEWCOMER = Network("newcomer")
 MODEL = digest("aggregate 3")
 ADMIN = Principal("office (passkey)", "admin", 1 << 40)
 
@@ -153,7 +149,7 @@ def build_task_report(
     return NetworkTask.model_validate(report | changes)
 
 
-def request_enrolment(services: Services, name: str = "Emme Clinics", key: bytes = NEWCOMER_KEY) -> Enrolment:
+def request_enrolment(services: Services, name: str = "Emme Clinics", key: bytes = NEWCOMER.key) -> Enrolment:
     """Invite a network and submit its enrolment."""
     with audit_as(audit_context(ADMIN, "invite_network")):
         secret = services[EnrolmentService].invite(ADMIN, name, 9, DAY_S).secret
@@ -183,13 +179,13 @@ def populate_showcase(scenario: Scenario, app: FastAPI) -> str:
     services: Services = app.state.services
     scenario.set_up_task(pool=12_000 * TOKEN, rounds=6, appeal_s=3 * DAY_S, notice_s=3 * DAY_S)
     add_task_template(scenario)
-    for number, scores in ((1, HONEST), (2, POISONED), (3, WITHOUT_BIRS)):
-        # Index round 2 step by step, so that its timeline shows a different time for each network.
-        with nullcontext() if number == 2 else scenario.batched():
-            scenario.train(number)
-            scenario.vote(number, scores)
+    scenario.play_round(HONEST)
+    # Index round 2 step by step, so that its timeline shows a different time for each network.
+    scenario.request()
+    scenario.play_until(Phase.FINAL, POISONED)
+    scenario.play_round(WITHOUT_BIRS)
     scenario.validate(3, accuracy=0.58)
-    scenario.fine(3, BIRS)
+    scenario.book()
     with audit_as(audit_context(operator_principal(BIRS), "explain_fault", TASK, BIRS)):
         comment = CommentRequest(reason="Power cut at Birs General from 19:30 to 21:10.")
         services[CommentService].add(operator_principal(BIRS), "explained", (TASK, 3, BIRS), comment)
@@ -199,7 +195,7 @@ def populate_showcase(scenario: Scenario, app: FastAPI) -> str:
     request_enrolment(services)
     with audit_as(audit_context(ADMIN, "pause_task", 2)):
         action = services[GovernanceActionService].change_task(Pause(task=2), None)
-    services[GovernanceActionService].submit(action.file.signed(MEMBER_KEYS[0]), is_admin=False)
+    services[GovernanceActionService].submit(action.file.signed(COUNCIL_KEYS[0]), is_admin=False)
     for name, role, node in (
         ("office", "admin", None),
         ("privacy", "auditor", None),
@@ -208,9 +204,8 @@ def populate_showcase(scenario: Scenario, app: FastAPI) -> str:
         with audit_as(audit_context(ADMIN, "create_user")):
             services[UserService].add(ADMIN, UserCreateRequest(name=name, role=role, node=node))
     services[TokenService].issue("auditor", "monitoring")
-    with scenario.batched():
-        scenario.train(4)
-        scenario.commit(4, (AARE, DOUBS))
+    scenario.start_round(Phase.COMMITTING)
+    scenario.commit((AARE, DOUBS))
     scoring = JobProgress(task=TASK, round=4, phase="committing", state="running", percent=15)
     for node, problem, days_left, decision, second in (
         (AARE, None, 200, "ready", {"General": "ready", "West": "refused"}),
@@ -236,8 +231,9 @@ def _second_task(scenario: Scenario, services: Services) -> None:
     with scenario.database.write() as unit:
         unit[NameRepository].set_name(_SECOND.digest, _SECOND.name)
         unit[SpecRepository].upsert(_SECOND.digest, _SECOND)
-    scenario.emit(events.TaskCreated(2, _SECOND.digest, terms, scenario.time_unix_s))
-    scenario.emit(*(events.Approved(2, node, digest("policy"), 1, 0, "0x") for node in (AARE, DOUBS)))
+    scenario.execute(CreateTask(terms=terms))
+    for node in (AARE, DOUBS):
+        scenario.approve(node, task=2)
     with audit_as(audit_context(operator_principal(CASSARATE), "decline_task", 2, CASSARATE)):
         comment = CommentRequest(reason="Our radiology writes no structured reports.")
         services[CommentService].add(operator_principal(CASSARATE), "declined", (2, 0, CASSARATE), comment)

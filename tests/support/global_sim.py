@@ -1,15 +1,14 @@
-"""A round in one process, with a real coordinator and nodes; chain, hub, Flower and training are simulated.
+"""A real coordinator and real nodes in a `MemoryConsortium`; hub, Flower and training are simulated.
 
-The simulated chain tallies and settles with ``contracts.protocol.settlement``. Time advances only in the
-coordinator's ticks. A node can be killed at any step (``Crash``): it loses its connection and its reply, and
-reconnects under a new connection id with its state on disk.
+Time advances only in the coordinator's ticks. A node can be killed at any step (``Crash``): it loses its
+connection and its reply, and reconnects under a new connection id with its state on disk.
 """
 
 import math
 import sqlite3
 from collections import Counter, deque
 from collections.abc import Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
@@ -18,7 +17,6 @@ from typing import Any, Literal
 from unittest.mock import patch
 
 import numpy as np
-from eth_utils.crypto import keccak
 from safetensors.numpy import load
 
 from collegium.common.hub_errors import HubRejectedError
@@ -26,27 +24,23 @@ from collegium.common.system.files import atomic_write
 from contracts.adapter.manifest import FloatArray, Manifest, TensorSpec
 from contracts.api.lifecycle import AbsenceCause, DetailedWait
 from contracts.api.rounds import AggregateChecksResponse, RoundResponse
-from contracts.digests import ZERO_DIGEST, sha256_digest
+from contracts.digests import sha256_digest
 from contracts.job import Job, JobFiles
-from contracts.protocol import settlement
-from contracts.protocol.messages import ZERO_ADDRESS, Attestation, Commit, Domain, Opening, Proposal, Reveal
+from contracts.protocol.messages import Attestation, Commit, Opening, Proposal, Reveal
 from contracts.protocol.phase import Phase
-from contracts.protocol.settlement import ProposalTally, Standing, is_majority, sort_addresses
+from contracts.protocol.settlement import Standing
 from contracts.protocol.terms import Terms
-from contracts.protocol.views import (
-    AttestationView,
-    NodeView,
-    ProposalView,
-    RoundView,
-    SealView,
-    TaskView,
-    VoteView,
-)
+from contracts.protocol.views import NodeView, RoundView, TaskView
 from contracts.task import TaskSpec
 from contracts.task.proposal import get_proposal_format
+from orchestrator.chain import ports
+from tests.chain.evm import MIN_PHASE_S, RevertError
 from tests.chain.wallets import recover_account
 from tests.support.api_examples import build_round_response
 from tests.support.candidates import build_adapters
+from tests.support.chain_double import ChainDouble
+from tests.support.memory_consortium import DOMAIN, POLICY_DIGEST, TASK, MemoryConsortium, SimClock
+from tests.support.orchestrator_rig import Network, build_terms
 from tests.support.task_specs import task_spec
 from tier_global.coordinator.coordinator import Coordinator
 from tier_global.coordinator.journal import JournalEntry
@@ -61,19 +55,16 @@ from tier_global.rounds.exchange import Reply, Request, RoundMessage
 from tier_global.rounds.stages import STAGE_PHASES, Stage
 from tier_global.signer.signing import KeySigner
 
-TASK, ROUND = 1, 1
+ROUND = 1
 GRANT = "a-grant"
 """A grant that is always valid."""
-DOMAIN = Domain(chain_id=31337, verifying_contract="0x5FbDB2315678afecb367f032d93F642f64180aa3")
 MANIFEST = Manifest(
     tensors=(
         TensorSpec(name="layer.a", dtype="F32", shape=(2, 3)),
         TensorSpec(name="layer.b", dtype="F16", shape=(4,)),
     )
 )
-START_UNIX_S = 1_000_000.0
-PHASE_S = 40
-POLICY_DIGEST = "0x" + "ab" * 32
+PHASE_S = MIN_PHASE_S
 MIN_TICK_S = 1.0
 """The coordinator's minimum tick; longer than in production, so that waiting takes few iterations."""
 
@@ -108,206 +99,26 @@ SPEC = make_spec()
 SPEC_BYTES = SPEC.canonical_bytes()
 
 
-class SimClock:
-    """A clock that advances only in ``sleep``."""
-
-    def __init__(self) -> None:
-        self.time_unix_s = START_UNIX_S
-
-    def now_unix_s(self) -> float:
-        return self.time_unix_s
-
-    def monotonic_s(self) -> float:
-        return self.time_unix_s - START_UNIX_S
-
-    def sleep(self, seconds: float) -> None:
-        self.time_unix_s += seconds
-
-
 @dataclass
-class SimRound:
-    """The chain: one round with the rules that matter here."""
+class SimChainView:
+    """A node's ``JsonRpcChainView`` of the in-memory chain."""
 
-    clock: SimClock
-    nodes: dict[str, str]
-    """Signing key by node."""
-    proposers: tuple[str, ...]
-    voters: tuple[str, ...]
-    phase: Phase = Phase.REQUESTED
-    deadline_unix_s: int = 0
-    proposals: dict[str, Proposal] = field(default_factory=dict)
-    openings: dict[str, Opening] = field(default_factory=dict)
-    commits: dict[str, Commit] = field(default_factory=dict)
-    reveals: dict[str, Reveal] = field(default_factory=dict)
-    attestations: dict[str, Attestation] = field(default_factory=dict)
-    refused: frozenset[str] = frozenset()
-    """The nodes whose proposals are refused regardless of the votes."""
-    wallets: dict[str, str] = field(default_factory=dict)
-    """Owner by contract wallet."""
-    spec: TaskSpec = SPEC
-    rounds_played: int = 0
-    earlier: dict[int, RoundView] = field(default_factory=dict)
-    """The closed rounds before ``ROUND``."""
-    tolerance_micronats: int = 100_000
-    results: tuple[settlement.Result, ...] = ()
-    parent_digest: str = sha256_digest(INITIAL_ADAPTER)
-    artifacts: dict[str, bytes] = field(
-        default_factory=lambda: {sha256_digest(INITIAL_ADAPTER): INITIAL_ADAPTER}
-    )
-    tallies: dict[str, ProposalTally] = field(default_factory=dict)
-    grants: dict[str, str] = field(default_factory=dict)
-    """The latest grant that the hub issued to each node."""
-
-    def __post_init__(self) -> None:
-        self.artifacts[self.spec.digest] = self.spec.canonical_bytes()
-
-    @property
-    def context(self) -> str:
-        """The context, which differs between training, voting and attesting, as on chain."""
-        step = {Phase.TRAINING: 1, Phase.OPENING: 1, Phase.COMMITTING: 2, Phase.REVEALING: 2}.get(
-            self.phase, 3
-        )
-        return "0x" + keccak(text=f"{step}{sorted(self.openings) if step > 1 else ''}")[:16].hex()
-
-    def advance(self) -> None:
-        """Move on if the phase is complete or late."""
-        late = bool(self.deadline_unix_s) and self.clock.now_unix_s() > self.deadline_unix_s
-        quorum = settlement.proposal_quorum(len(self.proposers), len(self.nodes))
-        match self.phase:
-            case Phase.REQUESTED:
-                self._enter(Phase.TRAINING)
-            case Phase.TRAINING if late or self.proposals.keys() == set(self.proposers):
-                has_quorum = len(self.proposals) >= quorum
-                self._enter(Phase.OPENING if has_quorum else Phase.ABORTED)
-            case Phase.OPENING if late or self.openings.keys() == self.proposals.keys():
-                has_quorum = len(self.openings) >= quorum
-                self._enter(Phase.COMMITTING if has_quorum else Phase.ABORTED)
-            case Phase.COMMITTING if late or self.commits.keys() == set(self.voters):
-                self._enter(
-                    Phase.REVEALING if is_majority(len(self.commits), len(self.voters)) else Phase.ABORTED
-                )
-            case Phase.REVEALING if late or self.reveals.keys() == self.commits.keys():
-                if is_majority(len(self.reveals), len(self.voters)):
-                    tallies = settlement.tally(
-                        self.openings, self.voters, self._scores(), self.tolerance_micronats
-                    )
-                    self.tallies = {each.node: each for each in tallies}
-                self._enter(
-                    settlement.phase_after_tally(self.tallies.values(), len(self.proposers), len(self.nodes))
-                )
-            case Phase.ATTESTING if late or self.attestations.keys() == set(self.voters):
-                attested = [
-                    (each.aggregate_digest, each.score_micronats) for each in self.attestations.values()
-                ]
-                self._enter(settlement.decide_outcome(attested, len(self.voters))[0])
-
-    def _enter(self, phase: Phase) -> None:
-        if phase.closed:
-            faults = settlement.find_faults(
-                last_phase=self.phase,
-                proposers=self.proposers,
-                voters=self.voters,
-                sealed=self.proposals,
-                opened=self.openings,
-                committed=self.commits,
-                revealed=self.reveals,
-                tallies=self.tallies.values(),
-            )
-            points = settlement.compute_points(
-                settlement.Votes(
-                    self.proposers, self.voters, self.openings, self._scores(), self.tolerance_micronats
-                )
-            )
-            self.results = settlement.build_results(points if phase is Phase.FINAL else {}, faults)
-        self.phase = phase
-        self.deadline_unix_s = 0 if phase.closed else int(self.clock.now_unix_s()) + PHASE_S
-
-    def _scores(self) -> settlement.Reveals:
-        return {node: reveal.scores_micronats for node, reveal in self.reveals.items()}
-
-    # JsonRpcChainView
+    chain: ChainDouble
 
     def round(self, task: int, round_number: int) -> RoundView:
-        if round_number in self.earlier:
-            return self.earlier[round_number]
-        assert (task, round_number) == (TASK, ROUND)
-        return RoundView(
-            phase=self.phase,
-            parent_digest=self.parent_digest,
-            aggregate_digest=ZERO_DIGEST,
-            seed_block=1,
-            seed=ZERO_DIGEST,
-            context=self.context,
-            deadline_unix_s=self.deadline_unix_s,
-            closed_unix_s=0,
-            is_voided=False,
-            seats=sort_addresses(self.nodes),
-            proposers=self.proposers,
-            voters=self.voters,
-            seals=tuple(
-                SealView(node, self.proposals[node].seal)
-                for node in sort_addresses(self.proposals.keys() - self.openings.keys())
-            ),
-            proposals=tuple(self._proposal(node) for node in sort_addresses(self.openings)),
-            votes=tuple(self._vote(node) for node in self.voters),
-            attestations=tuple(
-                AttestationView(node, True, each.aggregate_digest, each.score_micronats)
-                for node, each in self.attestations.items()
-            ),
-            results=self.results,
-        )
+        return self.chain.state.round(task, round_number).view()
 
     def task(self, task: int) -> TaskView:
-        terms = Terms(
-            spec_digest=self.spec.digest,
-            initial_adapter_digest=self.spec.initial_adapter_digest,
-            rounds=10,
-            proposers=16,
-            voters=64,
-            min_seats=2,
-            tolerance_micronats=self.tolerance_micronats,
-            early_stopping_rounds=0,
-            min_improvement_micronats=5_000,
-            **dict.fromkeys(
-                ("training_s", "committing_s", "revealing_s", "attesting_s", "appeal_s"), PHASE_S
-            ),
-            notice_s=0,
-            not_before_unix_s=0,
-            gate=ZERO_ADDRESS,
-        )
-        return TaskView(
-            terms=terms,
-            created_unix_s=1,
-            ended_unix_s=0,
-            rounds_requested=ROUND,
-            rounds_closed=ROUND - 1,
-            rounds_played=self.rounds_played,
-            stagnant_rounds=0,
-            is_paused=False,
-            is_cancelled=False,
-            parent_digest=self.parent_digest,
-            approved=tuple(self.nodes),
-        )
+        return self.chain.state.tasks[task].view()
 
     def approved_policy_digest(self, task: int, node: str) -> str:
         return POLICY_DIGEST
 
     def node(self, address: str) -> NodeView:
-        group = list(self.nodes).index(address) + 1
-        return NodeView(address, self.nodes[address], group, admitted=True, admitted_unix_s=1)
+        return self.chain.state.nodes[address]
 
     def clock_ahead_s(self) -> float:
         return 0.0
-
-    def _proposal(self, node: str) -> ProposalView:
-        tally = self.tallies.get(node, ProposalTally(node, Standing.NONE, 0))
-        standing = Standing.REFUSED if self.tallies and node in self.refused else tally.standing
-        return ProposalView(node, self.openings[node].adapter_digest, standing, tally.effect_micronats)
-
-    def _vote(self, node: str) -> VoteView:
-        committed, revealed = node in self.commits, node in self.reveals
-        commitment = self.commits[node].commitment if committed and not revealed else ZERO_DIGEST
-        return VoteView(node, committed, commitment, revealed, tuple(self._scores().get(node, ())))
 
 
 @dataclass
@@ -337,87 +148,82 @@ class SimStore:
 
 
 class SimHub:
-    """A fake hub over a ``SimRound``. Like the real one, it checks phases and digests."""
+    """A fake hub that relays at once. Like the real one, it checks phases and digests.
 
-    def __init__(self, chain: SimRound) -> None:
-        self.chain = chain
-        self.submitted: list[Proposal | Opening | Commit | Reveal | Attestation] = []
+    It checks nothing else, so a message that the coordinator should not have passed on raises `RevertError`.
+    """
+
+    def __init__(self, sim: "Sim") -> None:
+        self.sim = sim
+        self.submitted: list[RoundMessage] = []
         self.held: dict[str, Opening] = {}
         """The openings that the hub holds, and submits for the nodes."""
         self.absences: dict[Phase, dict[str, AbsenceCause]] = {}
         self.aggregates: dict[int, str] = {}
-        self.grants = chain.grants
+        self.grants: dict[str, str] = {}
+        """The latest grant of each node."""
+        self.wallets: dict[str, str] = {}
+        """Owner by contract wallet."""
         self._numbers = count()
 
+    def work(self) -> None:
+        """Do what the hub's worker does: open the seals, and end a phase that is due."""
+        while self.held and self.sim.round.phase is Phase.OPENING:
+            self.sim.send(ports.RelayOpening(self.held.popitem()[1]))
+        with suppress(RevertError):
+            self.sim.send(ports.Advance(TASK))
+
     def round(self, task: int, round_number: int) -> RoundResponse:
-        chain = self.chain
-        if chain.phase is Phase.OPENING:
-            chain.openings |= self.held
-        chain.advance()
-        return build_round_response(task, round_number, chain.round(task, round_number))
+        self.work()
+        return build_round_response(task, round_number, self.sim.chain.state.round(task, round_number).view())
 
     def spec_digest(self, task: int) -> str:
-        return self.chain.spec.digest
+        return self.sim.spec.digest
 
     def signers(self) -> Mapping[str, str]:
-        return dict(self.chain.nodes)
+        return {node: each.signer for node, each in self.sim.chain.state.nodes.items()}
 
     def accepts(self, node: str, digest: str, signature: str) -> bool:
-        owner = self.chain.wallets.get(self.chain.nodes[node])
+        owner = self.wallets.get(self.signers()[node])
         return owner is not None and recover_account(digest, signature) == owner
 
     def has_artifact(self, digest: str) -> bool:
-        return digest in self.chain.artifacts
+        return digest in self.sim.artifacts
 
     def grant(self, task: int, round_number: int, node: str) -> str:
         self.grants[node] = f"grant-{next(self._numbers)}"
         return self.grants[node]
 
     def download(self, digest: str, file: Path, max_bytes: int) -> None:
-        SimStore(self.chain.artifacts).download(digest, file, max_bytes)
+        SimStore(self.sim.artifacts).download(digest, file, max_bytes)
 
     def upload(self, digest: str, file: Path) -> None:
-        SimStore(self.chain.artifacts).upload(digest, file)
+        SimStore(self.sim.artifacts).upload(digest, file)
 
     def submit(self, message: RoundMessage, signature: Any, opening: Any) -> None:
         match message:
             case Proposal():
                 self.propose(message, signature, opening)
             case Opening():
-                self.open(message)
+                self._relay(Phase.OPENING, ports.RelayOpening(message))
             case Commit():
-                self.commit(message, signature)
+                self._relay(Phase.COMMITTING, ports.RelayCommit(message, signature))
             case Reveal():
-                self.reveal(message)
+                self._relay(Phase.REVEALING, ports.RelayReveal(message))
             case Attestation():
                 self.attest(message, signature)
 
     def propose(self, proposal: Proposal, signature: str, opening: Opening) -> None:
-        if not {opening.adapter_digest, opening.report_digest} <= self.chain.artifacts.keys():
+        if not {opening.adapter_digest, opening.report_digest} <= self.sim.artifacts.keys():
             raise HubRejectedError(opening.node, 422, "artifact_missing")
-        data = self.chain.artifacts[opening.adapter_digest]
-        get_proposal_format(self.chain.spec).check_file(len(data), [data])
-        self._take(Phase.TRAINING, proposal)
-        self.chain.proposals[proposal.node] = proposal
+        data = self.sim.artifacts[opening.adapter_digest]
+        get_proposal_format(self.sim.spec).check_file(len(data), [data])
+        call = ports.RelayProposal(proposal, signature, opening.adapter_digest, opening.report_digest)
+        self._relay(Phase.TRAINING, call)
         self.held[proposal.node] = opening
 
-    def open(self, opening: Opening) -> None:
-        self._take(Phase.OPENING, opening)
-        self.chain.openings[opening.node] = opening
-
-    def commit(self, commit: Commit, signature: str) -> None:
-        self._take(Phase.COMMITTING, commit)
-        self.chain.commits[commit.node] = commit
-
-    def reveal(self, reveal: Reveal) -> None:
-        self._take(Phase.REVEALING, reveal)
-        if self.chain.commits[reveal.node].commitment != reveal.commitment:
-            raise HubRejectedError(reveal.node, 422, "wrong_commitment")
-        self.chain.reveals[reveal.node] = reveal
-
     def attest(self, attestation: Attestation, signature: str) -> None:
-        self._take(Phase.ATTESTING, attestation)
-        self.chain.attestations[attestation.node] = attestation
+        self._relay(Phase.ATTESTING, ports.RelayAttestation(attestation, signature))
 
     def report_absences(
         self, task: int, round_number: int, phase: Phase, notes: Sequence[DetailedWait]
@@ -430,12 +236,15 @@ class SimHub:
     def aggregate_checks(self, task: int) -> AggregateChecksResponse:
         return AggregateChecksResponse(forged_round=None, unchecked_rounds=())
 
-    def _take(self, phase: Phase, message: Proposal | Opening | Commit | Reveal | Attestation) -> None:
-        if self.chain.phase is not phase:
-            raise HubRejectedError(self.chain.phase.label, 409, "wrong_phase")
-        if message.context != self.chain.context:
+    def _relay(self, phase: Phase, call: ports.RoundMessageCall) -> None:
+        state, message = self.sim.round, call.message
+        if state.phase is not phase:
+            raise HubRejectedError(state.phase.label, 409, "wrong_phase")
+        if message.context != state.context:
             raise HubRejectedError(message.context, 409, "wrong_context")
-        self.submitted.append(message)
+        if message not in self.submitted:
+            self.sim.send(call)
+            self.submitted.append(message)
 
 
 def adapter_level(data: bytes) -> float:
@@ -517,8 +326,9 @@ class SimNode:
     """A node that can be killed and restarted; ``replies`` lists every reply that it sent."""
 
     def __init__(self, index: int, folder: Path, clock: SimClock) -> None:
-        self.key = SigningKey("0x" + keccak(text=f"node {index}").hex())
-        self.address = self.key.address
+        self.network = Network(f"node {index}")
+        self.key = SigningKey("0x" + self.network.key.hex())
+        self.address = self.network.address
         self.folder = folder
         self.clock = clock
         self.crash = CrashPlan()
@@ -526,15 +336,15 @@ class SimNode:
         self.replies: list[Reply] = []
         self.fetched: list[str] = []
 
-    def handle(self, request: Request, chain: SimRound) -> Reply:
-        """Handle one request as a fresh process would."""
+    def handle(self, request: Request, sim: "Sim", view: SimChainView | None = None) -> Reply:
+        """Handle one request as a fresh process would, optionally with its own view of the chain."""
         with CrashingDatabase(self.folder / "node.sqlite", self.crash) as record:
             node = Node(
                 KeySigner(self.address, self.key, DOMAIN),
-                chain,
+                view or sim.view,
                 self.inner,
                 lambda grant: SimStore(
-                    chain.artifacts, grant in (GRANT, *chain.grants.values()), self.fetched
+                    sim.artifacts, grant in (GRANT, *sim.hub.grants.values()), self.fetched
                 ),
                 record,
                 self.folder,
@@ -576,7 +386,7 @@ class SimMailbox:
         self._message_count += 1
         message_id = f"message {self._message_count}"
         self.sent.append((to, request))
-        self._queues.setdefault(to, deque()).append((message_id, request, self.sim.clock.now_unix_s()))
+        self._queues.setdefault(to, deque()).append((message_id, request, self.sim.now_unix_s()))
         return message_id
 
     def collect(self) -> list[RequestOutcome]:
@@ -598,8 +408,8 @@ class SimMailbox:
     def _holds(self, entry: tuple[str, Request, float]) -> bool:
         _, request, sent_unix_s = entry
         wanted = STAGE_PHASES.get(Stage(request.stage))
-        early = wanted is not None and self.sim.chain.phase + 1 == wanted
-        return early and self.sim.clock.now_unix_s() - sent_unix_s < HOLD_S
+        early = wanted is not None and self.sim.round.phase + 1 == wanted
+        return early and self.sim.now_unix_s() - sent_unix_s < HOLD_S
 
 
 class SimJournal:
@@ -616,28 +426,50 @@ class CoordinatorKilled(BaseException):
     """The coordinator's process is killed in this tick."""
 
 
-class Sim:
-    """Nodes, chain and hub, with coordinators that can be killed and restarted."""
+class Sim(MemoryConsortium):
+    """Nodes and a hub, with coordinators that can be killed and restarted.
+
+    Args:
+        folder: Holds the state of the nodes and the coordinators.
+        nodes: The number of nodes, all of which vote.
+        proposers: How many of them propose, starting with the first.
+        spec: The task's spec.
+        phase: The phase up to which the first round is scripted.
+        phase_s: The length of every phase.
+    """
+
+    block_s = 0
 
     def __init__(
-        self, folder: Path, nodes: int = 4, proposers: int = 3, spec: TaskSpec = SPEC, **chain: Any
+        self,
+        folder: Path,
+        nodes: int = 4,
+        proposers: int = 3,
+        spec: TaskSpec = SPEC,
+        phase: Phase = Phase.REQUESTED,
+        phase_s: int = PHASE_S,
     ) -> None:
+        made = [SimNode(index, folder / str(index), self) for index in range(nodes)]
+        super().__init__(each.network for each in made)
         folder.mkdir(parents=True, exist_ok=True)
-        self.folder = folder
-        self.clock = SimClock()
-        self.nodes = {
-            node.address: node for node in (SimNode(i, folder / str(i), self.clock) for i in range(nodes))
-        }
+        self.folder, self.spec = folder, spec
+        self.nodes = {each.address: each for each in made}
         addresses = tuple(self.nodes)
-        self.chain = SimRound(
-            self.clock,
-            {address: address for address in addresses},
-            addresses[:proposers],
-            addresses,
-            spec=spec,
-            **chain,
-        )
-        self.hub = SimHub(self.chain)
+        self.proposers = addresses[:proposers]
+        self.voters = addresses[proposers:] + self.proposers
+        """As in every draw, those that do not propose come first."""
+        durations_s = dict.fromkeys(("training_s", "committing_s", "revealing_s", "attesting_s"), phase_s)
+        sizes = {"rounds": 10, "proposers": proposers, "voters": nodes, "min_seats": 2}
+        self.start_task(Terms.parse(build_terms(spec, tolerance_micronats=100_000, **sizes, **durations_s)))
+        if phase is not Phase.NONE:
+            self.request()
+            self.play_until(phase)
+        self.view = SimChainView(self.chain)
+        self.artifacts = {
+            spec.digest: spec.canonical_bytes(),
+            sha256_digest(INITIAL_ADAPTER): INITIAL_ADAPTER,
+        }
+        self.hub = SimHub(self)
         self.connections: dict[int, str] = {index + 1: address for index, address in enumerate(addresses)}
         self.registered: dict[int, str] = {}
         self.registered_only = False
@@ -648,11 +480,21 @@ class Sim:
         self.kill_coordinator_at: set[int] = set()
         self.mailbox = SimMailbox(self)
 
+    @property
+    def standings(self) -> dict[str, Standing]:
+        """The result of the latest round's vote, by proposer."""
+        return {each.node: each.standing for each in self.round.tallies}
+
+    @property
+    def attested(self) -> set[str]:
+        """The digests that were attested in the latest round."""
+        return {digest for digest, _ in self.round.attestations.values()}
+
     def run(self, connection: int, request: Request) -> Reply | None:
         """Deliver a request and return the reply, or None if the node crashes."""
         node = self.nodes[self.connections[connection]]
         try:
-            return node.handle(request, self.chain)
+            return node.handle(request, self)
         except Crash:
             self.reconnect(connection)
             return None
@@ -670,7 +512,7 @@ class Sim:
             self.mailbox = SimMailbox(self)
             coordinator = Coordinator(
                 TASK,
-                ROUND,
+                self.round_number,
                 hub=self.hub,
                 mailbox=self.mailbox,
                 domain=DOMAIN,
@@ -693,14 +535,14 @@ class TickingClock:
         self._sim = sim
 
     def now_unix_s(self) -> float:
-        return self._sim.clock.now_unix_s()
+        return self._sim.now_unix_s()
 
     def monotonic_s(self) -> float:
-        return self._sim.clock.monotonic_s()
+        return self._sim.monotonic_s()
 
     def sleep(self, seconds: float) -> None:
         self._sim.ticks += 1
-        self._sim.clock.sleep(max(seconds, MIN_TICK_S))
+        self._sim.sleep(max(seconds, MIN_TICK_S))
         if self._sim.ticks in self._sim.kill_coordinator_at:
             self._sim.kill_coordinator_at.discard(self._sim.ticks)
             raise CoordinatorKilled

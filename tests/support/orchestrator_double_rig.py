@@ -12,7 +12,7 @@ from fastapi.testclient import TestClient
 
 from collegium.client.api import Client
 from contracts.digests import sha256_digest
-from contracts.protocol.governance_actions import Admit, GovernanceActionFile, GovernanceCall
+from contracts.protocol.governance_actions import GovernanceActionFile, GovernanceCall
 from orchestrator.app import create_app
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.audit.anchoring import AuditAnchoring
@@ -32,8 +32,9 @@ from orchestrator.worker.loop import Worker
 from orchestrator.worker.metrics import WorkerMetrics
 from orchestrator.worker.reconciler.service import Reconciler
 from tests.chain.wallets import recover_account
+from tests.support.chain_double import LaneDouble
 from tests.support.databases import new_database, open_test_database
-from tests.support.orchestrator_chain_double import ChainDouble, LaneDouble
+from tests.support.memory_consortium import DOMAIN, MemoryConsortium
 from tests.support.orchestrator_rig import (
     BY_ADDRESS,
     COUNCIL_KEYS,
@@ -49,7 +50,6 @@ from tests.support.orchestrator_rig import (
     task_terms,
 )
 
-DOMAIN = DEPLOYMENT.rounds_domain
 ARTIFACT_LIMIT_BYTES = 1 << 16
 NO_LIMITS = Limits(requests=None, contract_signatures="1000000/second", auth_failure_interval_s=0.0)
 """No rate limits, because tests send many requests from one address."""
@@ -131,7 +131,8 @@ class Rig:
     ) -> None:
         self.database_url = database_url or new_database(folder)
         self.clock = ClockDouble()
-        self.chain = ChainDouble()
+        self.consortium = MemoryConsortium()
+        self.chain = self.consortium.chain
         self.lane = LaneDouble(self.chain)
         self.database = open_test_database(self.database_url)
         self.artifacts = FolderArtifactStore(folder / "artifacts", ARTIFACT_LIMIT_BYTES)
@@ -233,16 +234,19 @@ class Rig:
     def step(self) -> None:
         """Run the worker, mine a block, and run the worker again."""
         self.worker.run_once()
+        self._mine_and_work()
+
+    def _mine_and_work(self) -> None:
         self.chain.mine()
         self.clock.unix_s = max(self.clock.unix_s, self.chain.head().timestamp_unix_s)
         self.worker.run_once()
 
     def step_until(self, condition: Callable[[], Any]) -> Any:
         """Step until the condition returns a truthy value, and return that."""
-        for _ in range(MAX_STEPS):
+        for step in (self.step, *[self._mine_and_work] * MAX_STEPS):
             if found := condition():
                 return found
-            self.step()
+            step()
         raise AssertionError("it did not happen")
 
     def get(self, path: str) -> Any:
@@ -282,7 +286,7 @@ class Rig:
 
     def execute_action(self, call: GovernanceCall) -> None:
         """Execute a governance action directly on the chain, and run the worker once."""
-        self.chain.execute_action(call)
+        self.consortium.execute(call)
         self.worker.run_once()
 
     def draft_admission(self, index: int) -> Any:
@@ -300,7 +304,7 @@ class Rig:
         """Admit and name every network directly on the chain, each in its own block and group."""
         with self.database.write() as unit:
             for group, network in enumerate(NETWORKS, start=1):
-                self.chain.execute_action(Admit(node=network.address, signer=network.address, group=group))
+                self.consortium.admit(network, group)
                 unit[NameRepository].set_name(network.address, network.name)
         self.worker.indexer.run_once()
 
@@ -329,7 +333,7 @@ class Rig:
         """Like ``start_task``, with ``POOL`` funded and all collateral deposited."""
         task = self.start_task(gate=DEPLOYMENT.treasury, **changes)
         self.step()
-        self.chain.pay_in(task, POOL, BY_ADDRESS)
+        self.consortium.pay_in(POOL, BY_ADDRESS)
         return task
 
     def round_in(self, phase: str, number: int = 1) -> Any:

@@ -7,7 +7,6 @@ from typing import Any
 import numpy as np
 from eth_utils.crypto import keccak
 
-from collegium.common.chain.safe_web3 import Account
 from contracts.adapter.manifest import FloatArray, Manifest
 from contracts.digests import sha256_digest
 from contracts.protocol.abi import CONTRACT_VERSION
@@ -25,6 +24,7 @@ from contracts.protocol.messages import (
     Revocation,
     Rotation,
 )
+from contracts.protocol.signatures import derive_address
 from contracts.protocol.terms import Terms
 from contracts.task import TaskSpec
 from orchestrator.web.access.principal import Principal
@@ -35,7 +35,7 @@ ADMIN = Principal("admin", "admin", 1 << 40)
 """A principal without a stored credential, for tests that call a service directly."""
 TOKEN = 10**18
 POOL = 300 * TOKEN
-COLLATERAL = 10 * TOKEN
+COLLATERAL = 1000 * TOKEN
 TERMS = {
     "rounds": 2,
     "proposers": 3,
@@ -72,9 +72,11 @@ COUNCIL_KEYS = tuple(bytes(keccak(text=f"member {number}")) for number in range(
 THRESHOLD = 2
 
 
-def signed_action(call: GovernanceCall, salt: int = 0) -> GovernanceActionFile:
+def signed_action(
+    call: GovernanceCall, salt: int = 0, now_unix_s: int = FIRST_BLOCK_UNIX_S
+) -> GovernanceActionFile:
     """Return a signed governance action that the in-memory chain accepts."""
-    expiry_unix_s = FIRST_BLOCK_UNIX_S + 7 * 24 * 3600
+    expiry_unix_s = now_unix_s + 7 * 24 * 3600
     action = GovernanceAction.draft(call, DEPLOYMENT, expiry_unix_s=expiry_unix_s, salt=f"0x{salt:064x}")
     return GovernanceActionFile(action=action).signed(COUNCIL_KEYS[0]).signed(COUNCIL_KEYS[1])
 
@@ -123,7 +125,7 @@ class Network:
     """A node's key, and what it signs."""
 
     name: str
-    value: float
+    value: float = 0.0
     """The base value of its adapters, to which each round adds an offset."""
 
     @cached_property
@@ -134,7 +136,7 @@ class Network:
     @cached_property
     def address(self) -> str:
         """Its account."""
-        return str(Account.from_key(self.key).address)
+        return derive_address(self.key)
 
     def adapter(self, round_number: int) -> bytes:
         """Return its adapter for a round; each round's is different."""
@@ -189,9 +191,9 @@ class Network:
         }
         return Reveal(**(fields | changes))
 
-    def commit(self, domain: Domain, state: dict[str, Any]) -> dict[str, Any]:
+    def commit(self, domain: Domain, state: dict[str, Any], **changes: Any) -> dict[str, Any]:
         """A signed commitment to those scores."""
-        return self.signed(self.reveal_message(state).commit(), domain)
+        return self.signed(self.reveal_message(state, **changes).commit(), domain)
 
     def reveal(self, state: dict[str, Any], **changes: Any) -> dict[str, Any]:
         """Those scores, revealed."""

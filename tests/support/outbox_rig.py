@@ -11,7 +11,7 @@ from orchestrator.chain.outbox.rules import Intent
 from orchestrator.chain.outbox.service import OutboxProcessor, enqueue
 from orchestrator.chain.ports import Call, ExecuteAction, OutboxRules, Receipt, SignedBatch
 from orchestrator.database import Database, SqlDatabase, UnitOfWork
-from tests.support.orchestrator_chain_double import ChainDouble, LaneDouble
+from tests.support.chain_double import ChainDouble, LaneDouble
 from tests.support.orchestrator_double_rig import ClockDouble
 from tests.support.orchestrator_rig import signed_action, task_terms
 

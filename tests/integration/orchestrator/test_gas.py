@@ -14,8 +14,8 @@ from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.ports import RelayCommit, RelayRevocation
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.options import AppOptions
+from tests.support.chain_double import GAS
 from tests.support.databases import Databases
-from tests.support.orchestrator_chain_double import GAS
 from tests.support.orchestrator_double_rig import DEPLOYMENT, DOMAIN, NO_LIMITS, Rig
 from tests.support.orchestrator_rig import BY_ADDRESS, NETWORKS, Network, SignedMessage, task_terms
 

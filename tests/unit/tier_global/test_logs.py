@@ -38,7 +38,7 @@ def test_reply_of_the_wrong_type_is_logged_by_type_only(
     """A node replies to an identity request with a proposal."""
     sim = Sim(tmp_path)
     opening = Opening(
-        node=sim.chain.proposers[0],
+        node=sim.proposers[0],
         task=1,
         round=1,
         context="0x" + "00" * 16,

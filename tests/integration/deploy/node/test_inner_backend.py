@@ -22,8 +22,9 @@ from contracts.digests import ZERO_DIGEST
 from contracts.job import Job
 from contracts.task import TaskSpec
 from tests.support.flower_rig import until
-from tests.support.global_sim import POLICY_DIGEST, SPEC_BYTES
+from tests.support.global_sim import SPEC_BYTES
 from tests.support.inner_double import KEYS_IN_MEMORY, steal_key
+from tests.support.memory_consortium import POLICY_DIGEST
 from tests.support.node_settings import set_settings
 from tests.support.paths import REPOSITORY
 from tests.support.protocol_examples import TERMS

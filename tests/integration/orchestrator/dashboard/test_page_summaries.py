@@ -16,16 +16,23 @@ from contracts.api.ledger import IntentStatus
 from contracts.api.lineage import hash_aggregate_inputs
 from contracts.audit.integrity import RESTORE, Gap
 from contracts.audit.log import AuditEntry, AuditRow
-from contracts.protocol import events
-from contracts.protocol.governance_actions import Cancel, GovernanceActionFile, Pause
+from contracts.protocol.governance_actions import (
+    Cancel,
+    Dismiss,
+    GovernanceActionFile,
+    Pause,
+    Unpause,
+    VoidRound,
+    Waive,
+)
 from contracts.protocol.messages import BROKEN_SCORE
 from contracts.protocol.phase import Phase
-from contracts.protocol.signatures import derive_address
 from contracts.protocol.terms import DAY_S
 from contracts.validation.statistics import CohortStatistics, RiskBin
 from orchestrator.audit import self_check
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.chain.outbox.queries import OutboxRepository
+from orchestrator.chain.ports import ExecuteAction, Expire
 from orchestrator.chain.projection.lookups import require_round, require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import build_state_key
@@ -51,25 +58,21 @@ from tests.support.dashboard_scenario import (
     APPEAL_S,
     BIRS,
     CASSARATE,
-    DEPLOYMENT,
     DOUBS,
-    FINE,
     HONEST,
-    MEMBER_KEYS,
     POISONED,
     SPEC,
-    TASK,
-    TOKEN,
     WITHOUT_BIRS,
     Scenario,
     create_test_app,
-    digest,
     message,
     signed_in_client,
     visible_text,
 )
-from tests.support.dashboard_showcase import NEWCOMER_KEY, add_task_template, report_status, request_enrolment
+from tests.support.dashboard_showcase import NEWCOMER, add_task_template, report_status, request_enrolment
+from tests.support.memory_consortium import TASK, digest
 from tests.support.orchestrator_double_rig import confirm_link
+from tests.support.orchestrator_rig import COUNCIL_KEYS, DEPLOYMENT, TOKEN
 from tests.support.validation_reports import build_report, sum_metrics
 
 
@@ -120,7 +123,7 @@ def hub(scenario: Scenario) -> Hub:
 
 def test_an_empty_hub(scenario: Scenario, hub: Hub) -> None:
     hub.assert_get("/", "no-network", "problems", contains=message("overview-no_blocks-never"))
-    scenario.set_up_council()
+    scenario.mine()
     hub.assert_get("/", "no-network", "no-waits")
     hub.assert_get("/networks", "networks-none")
     hub.assert_get("/tasks", "tasks-none")
@@ -129,7 +132,7 @@ def test_an_empty_hub(scenario: Scenario, hub: Hub) -> None:
     hub.assert_get("/council", "council-idle", contains=message("council-threshold", n=2, total=3))
     hub.assert_get("/ledger", "ledger-empty")
     hub.assert_get("/audit", "audit-empty")
-    scenario.emit(events.NodeAdmitted(AARE, AARE, 1, scenario.time_unix_s))
+    scenario.admit(NEWCOMER)
     hub.assert_get("/", "no-task", "no-waits")
     with scenario.database.write() as unit:
         unit.add(WarningRecord("nodes", "no round is requested"))
@@ -147,14 +150,14 @@ def test_a_network_from_its_invitation_to_its_dismissal(scenario: Scenario, hub:
     hub.assert_get("/enrolments/1", "enrolment-pending")
     hub.assert_post("/enrolments/1", "action-waiting", group=number.split())
     hub.assert_get("/enrolments/1", "enrolment-approved")
-    node = derive_address(NEWCOMER_KEY)
-    scenario.emit(events.NodeAdmitted(node, node, 9, scenario.time_unix_s))
+    node = NEWCOMER.address
+    scenario.admit(NEWCOMER, group=9)
     scenario.time_unix_s += 8 * DAY_S
-    scenario.emit()
+    scenario.mine()
     hub.assert_get(f"/networks/{node}/dismiss", "confirm-dismiss")
     hub.assert_post(f"/networks/{node}/dismiss", "action-waiting")
     hub.assert_get("/enrolments/1", "enrolment-ended")
-    scenario.emit(events.NodeDismissed(node))
+    scenario.execute(Dismiss(node=node))
     hub.assert_get(f"/networks/{node}", "network-dismissed")
     request_enrolment(hub.services, "Saane", bytes([8]) * 32)
     hub.assert_get("/enrolments/2/refusal", "confirm-refuse")
@@ -197,21 +200,22 @@ def test_a_task_from_its_approvals_to_its_end(scenario: Scenario, hub: Hub) -> N
     hub.assert_get("/tasks/1/approval", "approval-approved", node=BIRS)
     scenario.approve(DOUBS)
     hub.assert_get("/tasks/1", "task-scheduled")
-    scenario.emit(after_s=600)
+    scenario.mine(after_s=600)
     scenario.track_waits(seats={TASK: (AARE, BIRS, DOUBS)})
     hub.assert_get(
         "/tasks/1", "task-stalled", contains=message("wait-no_collateral", who="Cassarate Care")[-20:]
     )
     hub.assert_get("/", "idle", "problems", contains=message("overview-stalled", task=SPEC.name))
+    scenario.pay_in(0, (BIRS, DOUBS))
     scenario.track_waits()
-    scenario.train(1)
+    scenario.start_round(Phase.OPENING)
     hub.assert_get(
         "/tasks/1",
         "task-round",
         contains=message("summary-task-round", n=1, total=3, phase=message("phase-opening")),
     )
     hub.assert_get("/", "training", "no-waits", contains=message("summary-training", n=4))
-    scenario.vote(1)
+    scenario.play_until(Phase.FINAL, HONEST)
     hub.assert_get(
         "/tasks/1",
         "task-loss",
@@ -219,14 +223,13 @@ def test_a_task_from_its_approvals_to_its_end(scenario: Scenario, hub: Hub) -> N
     )
     hub.assert_get("/tasks", "tasks-running")
     hub.assert_get("/tasks/1/processing-record", "processing-record", contains="4 networks")
-    scenario.emit(events.TaskPauseChanged(TASK, True))
+    scenario.execute(Pause(task=TASK))
     hub.assert_get("/tasks/1", "task-loss", "task-paused")
-    scenario.emit(events.TaskPauseChanged(TASK, False))
-    scenario.request(2)
-    scenario.emit(events.TaskCancelled(TASK))
+    scenario.execute(Unpause(task=TASK))
+    scenario.request()
+    scenario.execute(Cancel(task=TASK))
     hub.assert_get("/tasks/1", "task-loss", "task-ending")
-    scenario.close(2, Phase.ABORTED)
-    scenario.emit(events.TaskEnded(TASK, scenario.time_unix_s))
+    scenario.play_until(Phase.ABORTED)
     hub.assert_get(
         "/tasks/1",
         "task-loss",
@@ -240,15 +243,16 @@ def test_a_task_from_its_approvals_to_its_end(scenario: Scenario, hub: Hub) -> N
 @pytest.mark.parametrize(("rounds", "summary"), [(1, "task-finished"), (2, "task-expired")])
 def test_a_task_that_ends_by_itself(scenario: Scenario, hub: Hub, rounds: int, summary: str) -> None:
     scenario.set_up_task(rounds=rounds)
-    scenario.play_round(1)
-    scenario.emit(events.TaskEnded(TASK, scenario.time_unix_s))
+    scenario.play_round()
+    if rounds > 1:
+        scenario.time_unix_s = scenario.chain.state.tasks[TASK].lives_until_unix_s
+        scenario.send(Expire(TASK))
     hub.assert_get("/tasks/1", "task-loss", summary, contains=message("summary-task-loss", change="−0.700"))
 
 
 def test_a_validated_model_of_any_kind(scenario: Scenario, hub: Hub) -> None:
     scenario.set_up_task(rounds=1)
-    scenario.play_round(1)
-    scenario.emit(events.TaskEnded(TASK, scenario.time_unix_s))
+    scenario.play_round()
     model = digest("aggregate 1")
     coin, rare = (CohortStatistics(risks=[RiskBin(log_odds=0, events=n, non_events=50)]) for n in (50, 1))
     for each, summaries, text in (
@@ -266,65 +270,41 @@ def test_a_validated_model_of_any_kind(scenario: Scenario, hub: Hub) -> None:
         assert "12.000" in hub.browser().get(path).text
 
 
-def draw_only(monkeypatch: pytest.MonkeyPatch, *nodes: str) -> None:
-    for name in ("PROPOSERS", "PROPOSED", "VOTERS"):
-        monkeypatch.setattr(f"tests.support.dashboard_scenario.{name}", nodes)
-
-
-def play_until_tally(scenario: Scenario, number: int, scores: dict[str, tuple[int, ...]]) -> None:
-    with scenario.batched():
-        scenario.request(number)
-        scenario.draw(number)
-        for node in scores:
-            scenario.propose(number, node)
-        scenario.open(number, list(scores))
-        scenario.commit(number, list(scores))
-        scenario.reveal(number, scores)
-        scenario.tally(number, scores)
-
-
-def test_two_networks_see_the_only_score(
-    scenario: Scenario, hub: Hub, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    draw_only(monkeypatch, AARE, BIRS)
-    scenario.set_up_task()
-    play_until_tally(scenario, 1, {AARE: (0, 123_000), BIRS: (456_000, 0)})
-    scenario.close(1, Phase.FINAL)
-    card = visible_text(hub.browser().get(f"/models/{scenario.parent}").text)
+def test_two_networks_see_the_only_score(scenario: Scenario, hub: Hub) -> None:
+    scenario.set_up_task(approved=(AARE, BIRS), min_seats=2)
+    scenario.play_round({AARE: (0, 123_000), BIRS: (456_000, 0)})
+    card = visible_text(hub.browser().get(f"/models/{digest('aggregate 1')}").text)
     assert re.search(r"Aare.*0\.456.*Birs.*0\.123", card)
-    play_until_tally(scenario, 2, {AARE: (0, -349_000), BIRS: (BROKEN_SCORE, 0)})
+    scenario.play_round({AARE: (0, -349_000), BIRS: (BROKEN_SCORE, 0)}, Phase.REJECTED)
     page, nats = visible_text(hub.browser().get("/tasks/1/rounds/2").text), get_translator("en").nats
     assert message("standing-reason-one-voter", effect=nats(-349_000), limit=nats(-250_000)) in page
     assert message("standing-reason-unusable") in page
     add_task_template(scenario)
     assert re.search('value="3"[^>]* name="min_seats"', hub.browser().get("/tasks/new").text)
-    scenario.emit(events.NodeDismissed(CASSARATE), events.NodeDismissed(DOUBS))
+    for node in (CASSARATE, DOUBS):
+        scenario.execute(Dismiss(node=node))
     assert re.search('value="2"[^>]* name="min_seats"', hub.browser().get("/tasks/new").text)
 
 
-def test_a_tie_is_not_explained_by_the_median(
-    scenario: Scenario, hub: Hub, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    draw_only(monkeypatch, AARE, BIRS, DOUBS)
-    scenario.set_up_task()
-    play_until_tally(scenario, 1, {AARE: (0, 1, -300_000), BIRS: (1, 0, -1_000), DOUBS: (1, 1, 0)})
+def test_a_tie_is_not_explained_by_the_median(scenario: Scenario, hub: Hub) -> None:
+    scenario.set_up_task(approved=(AARE, BIRS, DOUBS), min_seats=3)
+    scenario.start_round(Phase.ATTESTING, {AARE: (0, 1, -300_000), BIRS: (1, 0, -1_000), DOUBS: (1, 1, 0)})
     reason = message("standing-reason-tie", limit=get_translator("en").nats(-250_000))
     hub.assert_get("/tasks/1/rounds/1", "round-open", contains=reason)
 
 
 def test_a_model_is_trained_by_the_networks_of_all_its_rounds(scenario: Scenario, hub: Hub) -> None:
     scenario.set_up_task()
-    for number, scores in enumerate((POISONED, HONEST, POISONED), start=1):
-        scenario.play_round(number, scores)
+    for scores in (POISONED, HONEST, POISONED):
+        scenario.play_round(scores)
     with scenario.database.read() as unit:
         models = list_newest_models(unit, TASK, None, 3).items
     assert [DOUBS in {each.node for each in model.trained_by} for model in models] == [True, True, False]
 
 
 def test_a_task_that_stops_early(scenario: Scenario, hub: Hub) -> None:
-    scenario.set_up_task()
-    scenario.play_round(1)
-    scenario.emit(events.TaskStoppedEarly(TASK), events.TaskEnded(TASK, scenario.time_unix_s))
+    scenario.set_up_task(early_stopping_rounds=1, min_improvement_micronats=1_000_000)
+    scenario.play_round()
     hub.assert_get("/tasks/1", "task-loss", "task-stopped_early")
     hub.assert_get("/tasks", "tasks-over", contains=message("stage-stopped_early"))
     hub.assert_get("/", "idle", "no-waits")
@@ -332,7 +312,7 @@ def test_a_task_that_stops_early(scenario: Scenario, hub: Hub) -> None:
 
 def test_a_task_with_a_forged_round(scenario: Scenario, hub: Hub) -> None:
     scenario.set_up_task()
-    scenario.play_round(1)
+    scenario.play_round()
     with scenario.database.write() as unit:
         state = require_round(unit, TASK, 1)
         inputs = hash_aggregate_inputs(state.parent_digest, state.accepted)
@@ -346,7 +326,7 @@ def test_a_task_with_a_forged_round(scenario: Scenario, hub: Hub) -> None:
 
 def test_two_tasks_with_the_same_model_each_have_a_card(scenario: Scenario, hub: Hub) -> None:
     scenario.set_up_task()
-    scenario.play_round(1)
+    scenario.play_round()
     with scenario.database.write() as unit:
         states = require_task(unit, TASK), require_round(unit, TASK, 1)
         unit[ProjectionRepository].save(replace(states[0], task=2), replace(states[1], task=2))
@@ -358,8 +338,8 @@ def test_two_tasks_with_the_same_model_each_have_a_card(scenario: Scenario, hub:
 
 def test_a_round_says_why_points_were_lost(scenario: Scenario, hub: Hub) -> None:
     scenario.set_up_task()
-    scenario.play_round(1)
-    scenario.play_round(2, POISONED)
+    scenario.play_round()
+    scenario.play_round(POISONED)
     pages = [hub.browser().get(f"/tasks/1/rounds/{number}").text for number in (1, 2)]
     assert [message("points-lost") in page for page in pages] == [False, True]
 
@@ -369,14 +349,10 @@ def test_rounds_and_their_models(scenario: Scenario, hub: Hub) -> None:
         hub.assert_get(f"/tasks/1/rounds/{number}", *wanted, contains=contains)
 
     scenario.set_up_task(rounds=20)
-    scenario.train(1)
-    scenario.commit(1, (AARE, BIRS, DOUBS))
+    scenario.start_round(Phase.COMMITTING)
+    scenario.commit((AARE, BIRS, DOUBS), POISONED)
     assert_round(1, "round-open", contains="for Cassarate Care")
-    scenario.emit(events.Committed(TASK, 1, CASSARATE, digest("commitment"), "0x"))
-    scenario.reveal(1, POISONED)
-    scenario.tally(1, POISONED)
-    scenario.attest(1)
-    scenario.close(1, Phase.FINAL)
+    scenario.play_until(Phase.FINAL, POISONED)
     assert_round(
         1,
         "round-final",
@@ -388,29 +364,21 @@ def test_rounds_and_their_models(scenario: Scenario, hub: Hub) -> None:
     scenario.validate(1, accuracy=0.5)
     hub.assert_get("/models", "models", contains="Accuracy 0.500")
     hub.assert_get(f"/models/{digest('aggregate 1')}", "model-validated")
-    for number in (2, 3):
-        scenario.play_round(number)
+    for _ in range(2):
+        scenario.play_round()
     harmful = dict.fromkeys(HONEST, (-900_000,) * 3)
     for number, scores, summary in ((4, HONEST, "round-no-better"), (5, harmful, "round-mostly-refused")):
-        with scenario.batched():
-            scenario.train(number)
-            scenario.commit(number)
-            scenario.reveal(number, scores)
-            scenario.tally(number, scores)
-            if scores is HONEST:
-                scenario.attest(number)
-            scenario.close(number, Phase.REJECTED)
+        scenario.play_round(scores, Phase.REJECTED)
         assert_round(number, summary)
-    scenario.request(6)
-    scenario.close(6, Phase.ABORTED)
+    scenario.play_round(outcome=Phase.ABORTED)
     assert_round(6, "round-aborted")
-    scenario.emit(events.RoundVoided(TASK, 3))
+    scenario.execute(VoidRound(task=TASK, round=3))
     assert_round(3, "round-voided", "round-proposals")
 
 
 def test_a_fault_without_money(scenario: Scenario, hub: Hub) -> None:
     scenario.set_up_task()
-    scenario.play_round(1, WITHOUT_BIRS)
+    scenario.play_round(WITHOUT_BIRS)
     hub.assert_get(f"/tasks/1/rounds/1/faults/{BIRS}", "fault-no-fine", contains=message("no-earlier-faults"))
     hub.assert_get("/ledger", "ledger")
     hub.assert_get("/ledger", "ledger-own", node=BIRS, contains=message("summary-ledger-own", points="0.0"))
@@ -420,9 +388,9 @@ def test_a_fault_without_money(scenario: Scenario, hub: Hub) -> None:
 def test_a_fine(scenario: Scenario, hub: Hub) -> None:
     scenario.set_up_task(pool=3000 * TOKEN)
     first, second = (f"/tasks/1/rounds/{number}/faults/{BIRS}" for number in (1, 2))
-    scenario.play_round(1, WITHOUT_BIRS)
+    scenario.play_round(WITHOUT_BIRS)
     hub.assert_get(first, "fault-unbooked")
-    scenario.fine(1, BIRS)
+    scenario.book()
     hub.assert_get(first, "fault-open", contains="50.00")
     hub.assert_get("/ledger", "ledger", "ledger-fines")
     for end, kind in (("waiver", "waive"), ("ruling", "upheld")):
@@ -435,11 +403,11 @@ def test_a_fine(scenario: Scenario, hub: Hub) -> None:
     hub.assert_get("/", "decisions", "idle")
     hub.assert_post(f"{first}/ruling", "fault-open", reason="It has a generator")
     hub.assert_get("/", "idle", "no-waits")
-    scenario.emit(events.Waived(TASK, 1, BIRS, FINE))
+    scenario.execute(Waive(task=TASK, round=1, node=BIRS))
     hub.assert_get(first, "fault-waived")
-    scenario.play_round(2, WITHOUT_BIRS)
-    scenario.fine(2, BIRS)
-    scenario.emit(after_s=APPEAL_S)
+    scenario.play_round(WITHOUT_BIRS)
+    scenario.book()
+    scenario.mine(after_s=APPEAL_S)
     hub.assert_get(second, "fault-lost", contains=message("earlier-faults", n=1))
 
 
@@ -454,7 +422,7 @@ def test_a_governance_action(scenario: Scenario, hub: Hub) -> None:
     hub.assert_get("/council", "council-waiting")
     hub.assert_get(f"{page}/signatures", "submit-signatures")
     hub.assert_get(f"{page}/discard", "confirm-discard")
-    signed = file.signed(MEMBER_KEYS[0]).signed(MEMBER_KEYS[1])
+    signed = file.signed(COUNCIL_KEYS[0]).signed(COUNCIL_KEYS[1])
     hub.assert_post(f"{page}/signatures", "action-sending", file=signed.to_json().decode())
     with scenario.database.write() as unit:
         intent = unit[OutboxRepository].by_key(INTENT_PREFIX + drafted.action)
@@ -463,18 +431,17 @@ def test_a_governance_action(scenario: Scenario, hub: Hub) -> None:
             replace(intent, status=IntentStatus.REFUSED, error="TaskOver"), intent.status
         )
     hub.assert_get(page, "action-refused", contains="TaskOver")
-    signers = tuple(signed.signatures)
-    scenario.emit(events.ActionExecuted(drafted.action, AARE, "0x", digest("salt"), 0, signers, ("0x", "0x")))
+    scenario.send(ExecuteAction(signed))
     hub.assert_get(page, "action-executed")
     other = actions.change_task(Cancel(task=TASK), None)
-    scenario.emit(after_s=8 * DAY_S)
+    scenario.mine(after_s=8 * DAY_S)
     hub.assert_get(f"/council/{other.action}", "action-expired")
 
 
 def test_a_withdrawal(scenario: Scenario, hub: Hub) -> None:
     scenario.set_up_task()
-    scenario.play_round(1)
-    scenario.play_round(2, POISONED)
+    scenario.play_round()
+    scenario.play_round(POISONED)
     hub.assert_get("/withdrawals/new", "report-withdrawal", node=DOUBS)
     hub.assert_post("/withdrawals/new", "withdrawal-none", node=DOUBS, task=1, first_round=2, records=1)
     hub.assert_post("/withdrawals/new", "withdrawal", node=AARE, task=1, first_round=2, records=1)

@@ -18,7 +18,7 @@ from fluent.syntax import ast, parse
 from contracts.api.identity import Role
 from contracts.api.lifecycle import AbsenceCause, DetailedWait, LocalCause, TaskState, WaitCause
 from contracts.digests import sha256_digest
-from contracts.protocol import events
+from contracts.protocol.governance_actions import Pause, Unpause
 from contracts.protocol.phase import Phase
 from contracts.protocol.terms import DAY_S
 from orchestrator import dashboard
@@ -44,17 +44,16 @@ from tests.support.dashboard_scenario import (
     DOUBS,
     NAMES,
     SPEC,
-    TASK,
     Scenario,
     create_test_app,
-    digest,
     message,
     signed_in_client,
     visible_text,
 )
 from tests.support.dashboard_showcase import PAGES, add_task_template, operator_principal, populate_showcase
 from tests.support.databases import statements
-from tests.support.orchestrator_rig import INITIAL_ADAPTER, task_spec
+from tests.support.memory_consortium import TASK, digest
+from tests.support.orchestrator_rig import INITIAL_ADAPTER, Network, task_spec
 from tests.support.postgresql_pool import DatabasePool
 
 MAX_STATEMENTS = 15
@@ -193,8 +192,8 @@ def test_the_first_page_and_the_api_say_the_same(showcase: Showcase) -> None:
         ("text=radiology&outcome=done", 2),
         (f"node={BIRS}&role=operator&outcome=done", 2),
         ("task=2&text=&outcome=done", 2),
-        ("since=2026-11-18&until=2026-11-18&outcome=done", 12),
-        ("until=2026-11-17", 0),
+        ("since=2027-01-15&until=2027-01-15&outcome=done", 12),
+        ("until=2027-01-14", 0),
         ("before=3&outcome=done", 2),
     ],
 )
@@ -222,12 +221,11 @@ def test_nothing_from_outside_becomes_markup(scenario: Scenario) -> None:
 
 def test_no_page_names_an_update_before_its_seal_is_opened(scenario: Scenario, browser: TestClient) -> None:
     scenario.set_up_task()
-    scenario.request(1)
-    scenario.draw(1)
-    scenario.propose(1, AARE)
+    scenario.start_round()
+    scenario.propose([AARE])
     paths, secret = ("/", "/tasks/1", "/tasks/1/rounds/1", "/ledger"), digest(f"adapter 1 {AARE}")
     assert not any(secret[2:10] in browser.get(path).text for path in paths)
-    scenario.open(1, [AARE])
+    scenario.play_until(Phase.COMMITTING)
     assert secret in browser.get("/tasks/1/rounds/1").text
 
 
@@ -247,8 +245,7 @@ def test_a_file_is_given_only_when_the_chain_names_it(scenario: Scenario) -> Non
 
 def test_what_holds_a_round_up_is_said(scenario: Scenario, browser: TestClient) -> None:
     scenario.set_up_task()
-    scenario.request(1)
-    scenario.draw(1)
+    scenario.start_round()
     with scenario.database.write() as unit:
         unit.add(AbsenceNote(TASK, 1, Phase.TRAINING, DOUBS, "policy_refused", scenario.time_unix_s))
         unit.add(FlowerRunRecord(TASK, 1, scenario.time_unix_s, "out of memory", status="failed"))
@@ -270,20 +267,21 @@ def test_sisters_share_a_seat_and_a_newcomer_waits_for_its_own(
     scenario: Scenario, browser: TestClient
 ) -> None:
     scenario.set_up_task(approved=(AARE, BIRS, CASSARATE))
-    for node, group in (("0x" + "55" * 20, 1), ("0x" + "66" * 20, 6)):
-        scenario.emit(events.NodeAdmitted(node, node, group, scenario.time_unix_s))
-        scenario.approve(node)
+    for network, group in ((Network("sister"), 1), (Network("newcomer"), 6)):
+        scenario.admit(network, group)
+        scenario.approve(network.address)
     assert message("summary-task-waiting", n=1) in visible_text(browser.get("/tasks/1").text)
-    scenario.emit(after_s=3600)
+    scenario.mine(after_s=3600)
     assert message("summary-task-running") in visible_text(browser.get("/tasks/1").text)
 
 
 def test_older_rounds_are_on_older_pages_each_once(scenario: Scenario, browser: TestClient) -> None:
     scenario.set_up_task(rounds=30)
     with scenario.batched():
-        for number in range(1, 24):
-            scenario.request(number)
-            scenario.close(number, Phase.ABORTED)
+        for _ in range(23):
+            scenario.request()
+            scenario.execute(Pause(task=TASK))
+            scenario.execute(Unpause(task=TASK))
     first = browser.get("/tasks/1").text
     older = browser.get("/tasks/1" + re.findall(r'href="(\?before=\d+)"', first)[0]).text
     assert list(map(int, re.findall(r'id="round-(\d+)"', first + older))) == list(range(23, 0, -1))
@@ -312,7 +310,7 @@ def test_the_log_says_what_a_form_was_about_and_not_what_it_claims(
     scenario: Scenario, browser: TestClient
 ) -> None:
     scenario.set_up_task()
-    scenario.play_round(1)
+    scenario.play_round()
     body = json.dumps({"task": 2, "round": 7, "node": DOUBS, "x": "&task=1&first_round=1&records=1&"})
     assert (
         signed_in_client(scenario, create_test_app(scenario), "operator", BIRS)

@@ -71,5 +71,5 @@ def test_no_round_is_requested_until_collateral_covers_enough_seats(rig: Rig) ->
     rig.step()
     rig.step()
     assert "request_round" not in {each["kind"] for each in rig.get("/v1/intents")["items"]}
-    rig.chain.pay_in(1, POOL, BY_ADDRESS)
+    rig.consortium.pay_in(POOL, BY_ADDRESS)
     rig.round_in("training")

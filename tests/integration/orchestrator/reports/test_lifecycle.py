@@ -11,7 +11,7 @@ from sqlalchemy import select
 
 from collegium.common.access.audit_log import AuditLogRow
 from contracts.api.lifecycle import MAX_SITES, MAX_TASKS, MAX_WAITS, NetworkTask, TaskPart, TaskStatus
-from contracts.protocol import events
+from contracts.protocol.governance_actions import Cancel, Pause
 from contracts.protocol.phase import Phase
 from orchestrator.chain.ports import ChainError
 from orchestrator.chain.projection.names import NameRepository
@@ -31,15 +31,14 @@ from tests.support.dashboard_scenario import (
     NAMES,
     SPEC,
     STUCK_AFTER_S,
-    TASK,
     TERMS,
     Scenario,
     create_test_app,
-    digest,
     signed_in_client,
 )
 from tests.support.dashboard_showcase import add_task_template, build_task_report
 from tests.support.databases import statements
+from tests.support.memory_consortium import TASK, digest
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import NETWORKS
 
@@ -121,7 +120,7 @@ def test_each_network_is_awaited_for_its_own_reason_until_enough_have_signed(
     assert hub.waits() == {"hub working"}
     assert hub.waits(OVERDUE_S) == {"hub overdue"}
     hub.report(DOUBS, "ready", {"East": "ready"})
-    scenario.emit(events.Revoked(TASK, DOUBS, 1, 0, "0x"))
+    scenario.revoke(DOUBS)
     assert hub.waits() == refusals
 
 
@@ -129,9 +128,9 @@ def test_a_round_waits_for_those_who_work_and_says_why_the_others_do_not(
     scenario: Scenario, hub: Hub
 ) -> None:
     scenario.set_up_task()
-    scenario.request(1)
+    scenario.request()
     assert hub.waits() == {"chain working"}
-    scenario.draw(1)
+    scenario.advance()
     hub.report(AARE, "ready", {"East": "ready", "West": "ready not_connected", "North": "refused"})
     assert hub.waits() == {"Aare working", "Cassarate working", "Doubs working"}
     own = hub.read(AARE)
@@ -160,7 +159,7 @@ def test_a_round_waits_for_those_who_work_and_says_why_the_others_do_not(
         page = browser.get(path).text
         assert ('data-wait="network-too_few_hospitals"' in page, "Aare West" in page) == (True, False), path
 
-    scenario.propose(1, AARE)
+    scenario.propose([AARE])
     assert not [each for each in hub.read().waits if each.name == NAMES[AARE]], "even before the worker looks"
     hub.waits(TERMS.training_s)
     assert "hub overdue" in hub.waits(OVERDUE_S)
@@ -171,7 +170,7 @@ def test_a_pause_a_stopped_worker_and_the_end(scenario: Scenario, hub: Hub) -> N
     hub.report(AARE, "ready", {"East": "ready paused", "West": "refused"})
     assert hub.waits() == hub.waits(STUCK_AFTER_S) == {"council scheduled"}
     assert hub.events("task.stuck") == []
-    scenario.emit(events.TaskPauseChanged(TASK, True))
+    scenario.execute(Pause(task=TASK))
     assert hub.waits() == {"council paused"}
     with scenario.database.write() as unit:
         unit.add(Lease("worker", 1, scenario.time_unix_s + 15))
@@ -181,7 +180,7 @@ def test_a_pause_a_stopped_worker_and_the_end(scenario: Scenario, hub: Hub) -> N
         ("hub", "not_connected", seen_unix_s),
         ("council", "paused", seen_unix_s),
     ]
-    scenario.emit(events.TaskEnded(TASK, scenario.time_unix_s))
+    scenario.execute(Cancel(task=TASK))
     assert hub.put(AARE) == 200
     ended = hub.read()
     assert ended.waits == ()
@@ -193,7 +192,7 @@ def test_a_pause_a_stopped_worker_and_the_end(scenario: Scenario, hub: Hub) -> N
 
 def test_a_missing_model_shows_for_as_long_as_its_node_reports_it(scenario: Scenario, hub: Hub) -> None:
     scenario.set_up_task()
-    scenario.emit(events.TaskEnded(TASK, scenario.time_unix_s))
+    scenario.execute(Cancel(task=TASK))
     wait = {"party": "hospital", "name": "Aare East", "cause": "undelivered", "since_unix_s": 1}
     outage = {"party": "network", "name": "Aare", "cause": "server_unreachable", "since_unix_s": 2}
     hub.report(AARE, "ready", {"East": "ready undelivered", "West": "ready paused"}, waits=[wait, outage])
@@ -241,7 +240,7 @@ def test_worker_reports_a_chain_that_it_cannot_reach(tmp_path: Path, monkeypatch
 
 def test_reports_and_reads_are_cheap_and_leave_the_audit_log_alone(scenario: Scenario, hub: Hub) -> None:
     scenario.set_up_task()
-    scenario.train(1)
+    scenario.start_round(Phase.OPENING)
     operator, reports = hub.client(AARE), []
     for decision in ("offered", "approved", "ready"):
         task = build_task_report(scenario, AARE, decision, {"East": decision}).model_dump(mode="json")

@@ -1,14 +1,14 @@
 """Estimates of the time that each network has left in a round."""
 
 from contracts.api.status import JobProgress
+from contracts.protocol.phase import Phase
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.reports.progress import MAX_REPORT_AGE_S, load_progress
 from tests.support.dashboard_scenario import (
     AARE,
     CASSARATE,
     DOUBS,
-    TASK,
-    VOTERS,
+    NAMES,
     Scenario,
     create_test_app,
     message,
@@ -16,6 +16,7 @@ from tests.support.dashboard_scenario import (
     visible_text,
 )
 from tests.support.dashboard_showcase import report_status
+from tests.support.memory_consortium import TASK
 
 
 def read(scenario: Scenario, number: int) -> dict[str, tuple[str, int | None, str | None]]:
@@ -28,8 +29,7 @@ def read(scenario: Scenario, number: int) -> dict[str, tuple[str, int | None, st
 def test_reported_progress_is_extrapolated_until_it_is_stale(scenario: Scenario) -> None:
     app = create_test_app(scenario)
     scenario.set_up_task()
-    scenario.request(1)
-    scenario.draw(1)
+    scenario.start_round()
     scenario.time_unix_s += 100
     for node, number, percent in ((AARE, 1, 25), (DOUBS, 1, 0), (CASSARATE, 9, 50)):
         job = JobProgress(task=TASK, round=number, phase="training", state="running", percent=percent)
@@ -50,18 +50,17 @@ def test_reported_progress_is_extrapolated_until_it_is_stale(scenario: Scenario)
 
 def test_without_a_percentage_each_network_is_expected_to_take_as_long_as_before(scenario: Scenario) -> None:
     scenario.set_up_task()
-    scenario.play_round(1)  # Aare seals after 29 s, Cassarate after 58 s and Doubs after 87 s.
-    scenario.request(2)
-    scenario.draw(2)
+    scenario.play_round()  # Aare seals after 29 s, Cassarate after 58 s and Doubs after 87 s.
+    scenario.start_round()
     scenario.time_unix_s += 11
-    scenario.propose(2, CASSARATE)
+    scenario.propose([CASSARATE])
 
     assert read(scenario, 2) == {
         AARE: ("pending", None, "previous_round"),
         CASSARATE: ("done", None, None),
         DOUBS: ("pending", 47, "previous_round"),
     }
-    scenario.open(2, [CASSARATE])
+    scenario.play_until(Phase.OPENING)
     assert read(scenario, 1) == read(scenario, 2) == {}
-    scenario.commit(2, ())
-    assert [read(scenario, 2)[voter][1] for voter in VOTERS] == [10, 20, 30, 40]
+    scenario.play_until(Phase.COMMITTING)
+    assert [read(scenario, 2)[voter][1] for voter in NAMES] == [10, 20, 30, 40]

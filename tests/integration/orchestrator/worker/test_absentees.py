@@ -1,12 +1,12 @@
 """When the hub lets a round go on without a network, and when it keeps waiting."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
+from typing import ClassVar
 
 import pytest
 from sqlalchemy import select
 
-from contracts.protocol import events
 from contracts.protocol.phase import Phase
 from orchestrator.chain.outbox.tables import IntentRow
 from orchestrator.chain.projection.queries import ProjectionRepository
@@ -17,8 +17,9 @@ from orchestrator.rounds.absences import load_absences
 from orchestrator.tasks.lifecycle import store_reports
 from orchestrator.worker.absentees import GRACE_S, MAX_REPORT_AGE_S, RECOVERY_S, AbsenteeTracker
 from orchestrator.worker.waits import RoundPrerequisites
-from tests.support.dashboard_scenario import NAMES, PROPOSERS, TASK, Scenario
+from tests.support.dashboard_scenario import NAMES, PROPOSERS, Scenario
 from tests.support.dashboard_showcase import build_task_report
+from tests.support.memory_consortium import TASK
 
 ABSENT, *OTHER_PROPOSERS = PROPOSERS
 OTHERS = [node for node in NAMES if node != ABSENT]
@@ -28,23 +29,24 @@ MAX_HEARTBEAT_INTERVAL_S = 23
 class Hub(Scenario):
     """Four seats, and a worker that checks for absences while time passes."""
 
+    delays_s: ClassVar[Mapping[type, int]] = {}
+
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
         self._absentees = AbsenteeTracker(self.database, self, lambda: self.readiness)
 
-    def emit(self, *happened: events.Event, after_s: int = 1) -> None:
-        super().emit(*happened, after_s=min(after_s, 1))
-
     def start(self, min_seats: int = 3) -> None:
         self.set_up_task(min_seats=min_seats)
-        self.train_without_one(1)
+        self.train_without_one()
         assert self.wait(2 * RECOVERY_S) == [], "a slow network is not absent"
 
-    def train_without_one(self, number: int) -> None:
-        self.request(number)
-        self.draw(number)
-        for node in OTHER_PROPOSERS:
-            self.propose(number, node)
+    def train_without_one(self) -> None:
+        self.request()
+        self.propose(OTHER_PROPOSERS)
+
+    def skip_to_voting(self) -> None:
+        self.end_phase_early()
+        self.play_until(Phase.COMMITTING)
 
     def report(self, **hospitals: str) -> None:
         with self.database.write() as unit:
@@ -74,14 +76,15 @@ def test_only_the_first_phase_waits_for_a_node_that_is_off(hub: Hub) -> None:
     hub.readiness = RoundPrerequisites(online=OTHERS)
     assert hub.wait(GRACE_S) == []
     assert hub.wait() == [Phase.TRAINING]
-    hub.open(1, OTHER_PROPOSERS)
-    hub.commit(1, OTHERS)
+    hub.skip_to_voting()
+    hub.commit(OTHERS)
     assert hub.wait(1) == [Phase.TRAINING, Phase.COMMITTING]
-    hub.attest(1, OTHERS)
+    hub.end_phase_early()
+    hub.reveal()
+    hub.attest(OTHERS)
     assert hub.wait(1) == [Phase.TRAINING, Phase.COMMITTING, Phase.ATTESTING]
 
-    hub.emit(events.PhaseEndedEarly(TASK, 1, Phase.ATTESTING))
-    hub.close(1, Phase.FINAL)
+    hub.end_phase_early()
     with hub.database.read() as unit:
         state = unit[ProjectionRepository].round(TASK, 1)
         assert state is not None
@@ -111,7 +114,7 @@ def test_an_outdated_report_excludes_nobody(hub: Hub) -> None:
 
 def test_a_network_that_has_revoked_its_approval_is_absent(hub: Hub) -> None:
     hub.start()
-    hub.emit(events.Revoked(TASK, ABSENT, 1, 0, "0x"))
+    hub.revoke(ABSENT)
     assert hub.wait() == [Phase.TRAINING]
 
 
@@ -157,9 +160,9 @@ def test_the_hubs_own_outage_excludes_nobody_although_heartbeats_expire_in_turn(
 @pytest.mark.parametrize(("objection", "ended"), [(1, [Phase.REVEALING]), (-8_000_000, [])])
 def test_a_deciding_vote_is_waited_for(hub: Hub, objection: int, ended: list[Phase]) -> None:
     hub.start()
-    hub.open(1, OTHER_PROPOSERS)
-    hub.commit(1)
-    hub.reveal(1, dict.fromkeys(OTHERS, (1, 1)) | {OTHERS[0]: (objection, objection)})
+    hub.skip_to_voting()
+    hub.commit(scores={OTHERS[0]: (objection, objection)})
+    hub.reveal(OTHERS)
     hub.readiness = RoundPrerequisites(online=OTHERS)
     assert hub.wait() == ended
 
@@ -169,10 +172,10 @@ def test_the_next_round_waits_if_the_others_could_not_decide(
     hub: Hub, outcome: Phase, ended: list[Phase]
 ) -> None:
     hub.start()
-    hub.emit(events.PhaseEndedEarly(TASK, 1, Phase.TRAINING))
-    hub.commit(1, OTHERS)
-    hub.reveal(1, dict.fromkeys(OTHERS, (1, 1)))
-    hub.close(1, outcome)
-    hub.train_without_one(2)
+    hub.skip_to_voting()
+    hub.play_until(Phase.ATTESTING)
+    hub.play_until(outcome)
+    hub.train_without_one()
+    assert hub.wait(2 * RECOVERY_S) == []
     hub.readiness = RoundPrerequisites(online=OTHERS)
     assert hub.wait() == ended

@@ -335,7 +335,7 @@ def test_reorg_cost_does_not_depend_on_chain_length(rig: Rig) -> None:
     rig.start_task(rounds=1)
     rig.play_round(1)
     before = rig.get("/v1/nodes")["items"]
-    rig.chain.rotate(NETWORKS[0].address)
+    rig.consortium.rotate(NETWORKS[0].address)
     rig.worker.indexer.run_once()
     fork = rig.chain.head().number - 1
     rig.chain.reorganise(1)
@@ -358,7 +358,7 @@ def test_old_versions_are_pruned_with_their_block_hashes(
     rig.admit_networks()
     for depth in (kept - 1, kept):
         for _ in range(2 * kept):
-            rig.chain.rotate(NETWORKS[0].address)
+            rig.consortium.rotate(NETWORKS[0].address)
         rig.worker.indexer.run_once()
         versions = [row for row in all_rows(rig.database_url)["chain_documents"] if row[0] == "node"]
         assert len(versions) == len(NETWORKS) + kept
@@ -374,7 +374,7 @@ def test_long_indexing_does_not_block_other_writers(
     rig.admit_networks()
     rig.worker.indexer.run_once()
     for _ in range(5):
-        rig.chain.rotate(NETWORKS[0].address)
+        rig.consortium.rotate(NETWORKS[0].address)
         rig.chain.mine()
     at_once: list[int] = []
     save = ProjectionRepository.save
@@ -427,7 +427,7 @@ def test_duplicate_events_are_applied_once(rig: Rig, monkeypatch: pytest.MonkeyP
 def test_conflicting_events_for_one_log_are_rejected(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     rig.admit_networks()
     rig.worker.indexer.run_once()
-    rig.chain.rotate(NETWORKS[0].address)
+    rig.consortium.rotate(NETWORKS[0].address)
     before = projection(rig)
     honest = rig.chain.events
 
@@ -451,7 +451,7 @@ def test_resource_is_final_when_its_block_is(rig: Rig) -> None:
     rig.worker.indexer.run_once()
     assert rig.get("/v1/tasks/1/rounds/1")["final"] is True
     assert rig.get("/v1/tasks/1/rounds/1")["phase"] == "final"
-    rig.chain.rotate(NETWORKS[0].address)
+    rig.consortium.rotate(NETWORKS[0].address)
     rig.worker.indexer.run_once()
     is_final = {node["node"]: node["final"] for node in rig.get("/v1/nodes")["items"]}
     assert is_final == {network.address: network != NETWORKS[0] for network in NETWORKS}

@@ -45,16 +45,12 @@ def test_honest_adapters_are_accepted_and_the_poisoned_one_is_not(
 
     assert sim.coordinate() is Phase.FINAL
 
-    chain = sim.chain
-    standings = {node: each.standing for node, each in chain.tallies.items()}
-    assert standings == {hostile: standing} | dict.fromkeys(honest, Standing.ACCEPTED)
-    assert chain.attestations[hostile].score_micronats == -SCORE_LIMIT_MICRONATS
-    assert loss_nats(chain.artifacts[chain.attestations[honest[0]].aggregate_digest]) < loss_nats(
-        INITIAL_ADAPTER
-    )
-    points = {each.node: each.points for each in chain.results}
+    assert sim.standings == {hostile: standing} | dict.fromkeys(honest, Standing.ACCEPTED)
+    assert sim.round.attestations[hostile][1] == -SCORE_LIMIT_MICRONATS
+    assert loss_nats(sim.artifacts[sim.round.aggregate_digest]) < loss_nats(INITIAL_ADAPTER)
+    points = {each.node: each.points for each in sim.round.results}
     assert points[hostile] < 0 < min(points[node] for node in honest)
-    faults = {each.node: each.fault for each in chain.results}
+    faults = {each.node: each.fault for each in sim.round.results}
     assert faults == {hostile: fault} | dict.fromkeys(honest, Fault.NONE) | dict.fromkeys(late, Fault.SILENT)
 
 
@@ -65,7 +61,7 @@ def test_a_round_that_the_late_network_could_have_tipped_is_aborted(
 
     assert sim.coordinate() is Phase.ABORTED
 
-    standings = [sim.chain.tallies[node].standing for node in list(sim.nodes)[:3]]
+    standings = [sim.standings[node] for node in list(sim.nodes)[:3]]
     assert standings == [Standing.REFUSED, Standing.UNDECIDED, Standing.UNDECIDED]
 
 
@@ -76,7 +72,7 @@ def test_compressed_poisons_do_not_mask_each_other(tmp_path: Path) -> None:
 
     assert sim.coordinate() is Phase.FINAL
 
-    standings = [sim.chain.tallies[node].standing for node in sim.nodes]
+    standings = [sim.standings[node] for node in sim.nodes]
     assert standings == [Standing.REFUSED] * 2 + [Standing.ACCEPTED] * 3
 
 

@@ -9,7 +9,8 @@ from contracts.protocol.messages import Attestation, Commit, Opening, Reveal
 from contracts.protocol.phase import Phase
 from contracts.protocol.signatures import recover_signer
 from tests.support.api_examples import A_PROPOSAL, round_with
-from tests.support.global_sim import DOMAIN, INITIAL_ADAPTER, make_adapter
+from tests.support.global_sim import INITIAL_ADAPTER, make_adapter
+from tests.support.memory_consortium import DOMAIN
 from tier_global.coordinator.reply_checks import check_reply
 from tier_global.keys import SigningKey
 from tier_global.rounds.exchange import (

@@ -1,6 +1,5 @@
 """Transient failures of the hub, an RPC endpoint, a disk or a clock drop no node from the round."""
 
-from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -12,16 +11,11 @@ from collegium.common.hub_errors import HubRejectedError, HubUnavailableError
 from contracts.api.lifecycle import DetailedWait
 from contracts.protocol.messages import Attestation, Opening, Proposal
 from contracts.protocol.phase import Phase
-from tests.support.global_sim import (
-    ROUND,
-    START_UNIX_S,
-    TASK,
-    Sim,
-    SimClock,
-    SimRound,
-    SimStore,
-    TickingClock,
-)
+from contracts.protocol.views import RoundView
+from tests.chain.reference import Round
+from tests.support.global_sim import ROUND, Sim, SimChainView, SimStore, TickingClock
+from tests.support.memory_consortium import TASK, SimClock
+from tests.support.orchestrator_rig import FIRST_BLOCK_UNIX_S
 from tier_global.coordinator.aggregates import AggregatePublisher
 from tier_global.coordinator.journal import Journal
 from tier_global.coordinator.reporters import REPORT_INTERVAL_S, AbsenceReporter
@@ -39,48 +33,35 @@ def sim(tmp_path: Path) -> Sim:
     return Sim(tmp_path)
 
 
-class _LaggingChain:
-    """A node's chain view that temporarily lags at a block before the round."""
-
-    def __init__(self, chain: SimRound, until_unix_s: float) -> None:
-        self._chain, self._until_unix_s = chain, until_unix_s
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._chain, name)
-
-    def round(self, task: int, round_number: int) -> Any:
-        facts = self._chain.round(task, round_number)
-        if self._chain.clock.now_unix_s() < self._until_unix_s:
-            return replace(facts, phase=Phase.NONE, deadline_unix_s=0)
-        return facts
-
-
 def test_a_node_whose_endpoint_has_not_seen_the_round_yet(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
-    late = sim.chain.proposers[0]
-    behind = _LaggingChain(sim.chain, sim.clock.now_unix_s() + 10)
+    late, until_unix_s = sim.proposers[0], sim.now_unix_s() + 10
+
+    class LaggingView(SimChainView):
+        def round(self, task: int, round_number: int) -> RoundView:
+            return Round().view() if sim.now_unix_s() < until_unix_s else super().round(task, round_number)
 
     def run(connection: int, request: Request) -> Reply | None:
         node = sim.nodes[sim.connections[connection]]
-        return node.handle(request, behind if node.address == late else sim.chain)  # type: ignore[arg-type]
+        return node.handle(request, sim, LaggingView(sim.chain) if node.address == late else None)
 
     monkeypatch.setattr(sim, "run", run)
     assert sim.coordinate() is Phase.FINAL
-    assert sim.chain.proposals.keys() == set(sim.chain.proposers)
+    assert sim.round.seals.keys() == set(sim.proposers)
 
 
 @pytest.mark.parametrize("code", ["wrong_phase", "wrong_context"])
 def test_a_signer_that_sees_an_older_chain(sim: Sim, monkeypatch: pytest.MonkeyPatch, code: str) -> None:
     """Behind a load balancer, the signer may not yet see what the node has seen."""
-    late, sign, began = sim.chain.proposers[0], KeySigner.sign, sim.clock.now_unix_s()
+    late, sign, began = sim.proposers[0], KeySigner.sign, sim.now_unix_s()
 
     def lagging(self: KeySigner, message: Any) -> str:
-        if self.node == late and sim.clock.now_unix_s() < began + 5:
+        if self.node == late and sim.now_unix_s() < began + 5:
             raise NodeRefusalError(code, "the node's signer refuses")
         return sign(self, message)
 
     monkeypatch.setattr(KeySigner, "sign", lagging)
     assert sim.coordinate() is Phase.FINAL
-    assert sim.chain.proposals.keys() == set(sim.chain.proposers)
+    assert sim.round.seals.keys() == set(sim.proposers)
 
 
 def test_round_briefly_removed_by_a_reorganisation(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -95,7 +76,7 @@ def test_round_briefly_removed_by_a_reorganisation(sim: Sim, monkeypatch: pytest
 
     monkeypatch.setattr(sim.hub, "propose", fail_once_with_missing_round)
     assert sim.coordinate() is Phase.FINAL
-    assert sim.chain.proposals.keys() == set(sim.chain.proposers)
+    assert sim.round.seals.keys() == set(sim.proposers)
 
 
 def test_request_timeout_is_retried(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -113,7 +94,7 @@ def test_request_timeout_is_retried(sim: Sim, monkeypatch: pytest.MonkeyPatch) -
 
     monkeypatch.setattr(SimStore, "upload", once_slow)
     assert sim.coordinate() is Phase.FINAL
-    assert sim.chain.proposals.keys() == set(sim.chain.proposers)
+    assert sim.round.seals.keys() == set(sim.proposers)
 
 
 def test_full_disk_for_the_journal_does_not_stop_the_round(sim: Sim) -> None:
@@ -125,8 +106,8 @@ def test_full_disk_for_the_journal_does_not_stop_the_round(sim: Sim) -> None:
 def test_the_coordinators_clock_jumps(sim: Sim, monkeypatch: pytest.MonkeyPatch, jump_s: int) -> None:
     """The clock jumps at a node's first failure. Deadlines must follow the chain's time."""
     offset_s = [0]
-    monkeypatch.setattr(TickingClock, "now_unix_s", lambda self: sim.clock.now_unix_s() + offset_s[0])
-    inner = sim.nodes[sim.chain.proposers[1]].inner
+    monkeypatch.setattr(TickingClock, "now_unix_s", lambda self: sim.now_unix_s() + offset_s[0])
+    inner = sim.nodes[sim.proposers[1]].inner
     train = inner.train
 
     def fail_once(*job: Any) -> Any:
@@ -137,13 +118,13 @@ def test_the_coordinators_clock_jumps(sim: Sim, monkeypatch: pytest.MonkeyPatch,
 
     monkeypatch.setattr(inner, "train", fail_once)
     assert sim.coordinate() is Phase.FINAL
-    assert sim.chain.proposals.keys() == set(sim.chain.proposers)
+    assert sim.round.seals.keys() == set(sim.proposers)
 
 
 def test_failure_to_store_the_aggregate_does_not_block_attestations(
     sim: Sim, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    advance = sim.chain.advance
+    advance = sim.hub.work
 
     def full(*_: object) -> None:
         raise HubUnavailableError("the hub responded with 507")
@@ -152,15 +133,15 @@ def test_failure_to_store_the_aggregate_does_not_block_attestations(
 
     def restart_all() -> None:
         advance()
-        if sim.chain.phase is Phase.ATTESTING and not restarted:
+        if sim.round.phase is Phase.ATTESTING and not restarted:
             restarted.append(1)
             for connection in list(sim.connections):
                 sim.reconnect(connection)
 
     monkeypatch.setattr(sim.hub, "upload", full)
-    monkeypatch.setattr(sim.chain, "advance", restart_all)
+    monkeypatch.setattr(sim.hub, "work", restart_all)
     assert sim.coordinate() is Phase.FINAL
-    assert sim.chain.attestations.keys() == set(sim.chain.voters)
+    assert sim.round.attestations.keys() == set(sim.voters)
 
 
 def test_aggregate_is_stored_before_an_attestation_is_submitted(
@@ -169,12 +150,12 @@ def test_aggregate_is_stored_before_an_attestation_is_submitted(
     attest, was_stored = sim.hub.attest, list[bool]()
 
     def record_state(attestation: Attestation, signature: str) -> None:
-        was_stored.append(attestation.aggregate_digest in sim.chain.artifacts)
+        was_stored.append(attestation.aggregate_digest in sim.artifacts)
         attest(attestation, signature)
 
     monkeypatch.setattr(sim.hub, "attest", record_state)
     assert sim.coordinate() is Phase.FINAL
-    assert was_stored == [True] * len(sim.chain.voters)
+    assert was_stored == [True] * len(sim.voters)
 
 
 def test_coordinator_keeps_running_until_the_last_aggregate_is_stored(
@@ -183,27 +164,27 @@ def test_coordinator_keeps_running_until_the_last_aggregate_is_stored(
     upload, tried = sim.hub.upload, list[Phase]()
 
     def busy(digest: str, file: Path) -> int:
-        tried.append(sim.chain.phase)
+        tried.append(sim.round.phase)
         if tried.count(Phase.FINAL) < 2:
             raise HubRejectedError("another chunk is being uploaded", 409, "upload_under_way")
         return upload(digest, file)
 
     monkeypatch.setattr(sim.hub, "upload", busy)
     assert sim.coordinate() is Phase.FINAL
-    assert {each.aggregate_digest for each in sim.chain.attestations.values()} <= sim.chain.artifacts.keys()
+    assert sim.attested <= sim.artifacts.keys()
     assert len(tried) < 5, "not at every tick"
 
 
 def _lose_the_aggregate(sim: Sim) -> tuple[str, bytes]:
     assert sim.coordinate() is Phase.FINAL
-    (digest,) = {each.aggregate_digest for each in sim.chain.attestations.values()}
-    return digest, sim.chain.artifacts.pop(digest)
+    (digest,) = sim.attested
+    return digest, sim.artifacts.pop(digest)
 
 
 def test_a_coordinator_that_finds_its_round_final_stores_the_aggregate(sim: Sim) -> None:
     digest, data = _lose_the_aggregate(sim)
     sim.coordinate()
-    assert sim.chain.artifacts[digest] == data
+    assert sim.artifacts[digest] == data
 
 
 def test_a_missing_parent_is_rebuilt_from_the_last_final_round(
@@ -217,17 +198,17 @@ def test_a_missing_parent_is_rebuilt_from_the_last_final_round(
         )
     monkeypatch.setattr(sim.hub, "round", lambda _, number: rounds[number])
 
-    AggregatePublisher(sim.hub, sim.folder / "coordinator", sim.clock).store(rounds[3])
-    assert sim.chain.artifacts[digest] == data
+    AggregatePublisher(sim.hub, sim.folder / "coordinator", sim).store(rounds[3])
+    assert sim.artifacts[digest] == data
 
 
 def test_node_disk_is_briefly_full(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
     """The node's operator is told the cause."""
-    write, until_unix_s, noted = SimStore.download, sim.clock.now_unix_s() + 5, list[str]()
+    write, until_unix_s, noted = SimStore.download, sim.now_unix_s() + 5, list[str]()
     note = NodeDatabase.record_failure
 
     def full(*what: Any) -> None:
-        if sim.clock.now_unix_s() < until_unix_s:
+        if sim.now_unix_s() < until_unix_s:
             raise OSError(28, "No space left on device")
         write(*what)
 
@@ -239,28 +220,28 @@ def test_node_disk_is_briefly_full(sim: Sim, monkeypatch: pytest.MonkeyPatch) ->
 
     monkeypatch.setattr(NodeDatabase, "record_failure", listen)
     assert sim.coordinate() is Phase.FINAL
-    assert sim.chain.proposals.keys() == set(sim.chain.proposers)
+    assert sim.round.seals.keys() == set(sim.proposers)
     assert all("No space left on device" in reason for reason in noted)
     assert noted
 
 
 def test_node_clock_is_briefly_ahead(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
-    ahead, until_unix_s = sim.nodes[sim.chain.proposers[0]], sim.clock.now_unix_s() + 5
+    ahead, until_unix_s = sim.nodes[sim.proposers[0]], sim.now_unix_s() + 5
 
     class FastClock:
         def now_unix_s(self) -> float:
-            now_unix_s = sim.clock.now_unix_s()
+            now_unix_s = sim.now_unix_s()
             return now_unix_s + 3600 * (now_unix_s < until_unix_s)
 
         def monotonic_s(self) -> float:
-            return sim.clock.monotonic_s()
+            return sim.monotonic_s()
 
         def sleep(self, seconds: float) -> None:
-            sim.clock.sleep(seconds)
+            sim.sleep(seconds)
 
     monkeypatch.setattr(ahead, "clock", FastClock())
     assert sim.coordinate() is Phase.FINAL
-    assert sim.chain.proposals.keys() == set(sim.chain.proposers)
+    assert sim.round.seals.keys() == set(sim.proposers)
 
 
 class _RewindingClock(SimClock):
@@ -268,13 +249,13 @@ class _RewindingClock(SimClock):
 
     def now_unix_s(self) -> float:
         now_unix_s = super().now_unix_s()
-        return now_unix_s if now_unix_s == START_UNIX_S else now_unix_s - 3600
+        return now_unix_s if now_unix_s == FIRST_BLOCK_UNIX_S else now_unix_s - 3600
 
 
 def test_setting_the_clock_back_does_not_hold_a_request_longer(sim: Sim) -> None:
     clock = _RewindingClock()
-    sim.chain.phase = Phase.COMMITTING
-    checks = NodeChecks("0x" + "1" * 40, sim.chain, clock)  # type: ignore[arg-type]
+    sim.play_until(Phase.COMMITTING)
+    checks = NodeChecks("0x" + "1" * 40, sim.view, clock)  # type: ignore[arg-type]
     with pytest.raises(NodeRefusalError, match="still in phase"):
         checks.await_phase(RevealRequest(task=TASK, round=ROUND), Stage.REVEAL)
     assert clock.monotonic_s() < HOLD_S + 1

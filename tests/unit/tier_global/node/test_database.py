@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 
 from contracts.protocol.messages import Reveal
-from tests.support.global_sim import SimClock, SimNode
+from tests.support.global_sim import SimNode
+from tests.support.memory_consortium import SimClock
 from tier_global.node.database import (
     MAX_FAILURES,
     MAX_REASON_CHARACTERS,

@@ -18,7 +18,8 @@ from contracts.digests import ZERO_DIGEST
 from contracts.job import Job, JobFiles
 from contracts.protocol.network_policy import NetworkPolicy
 from contracts.task import TaskSpec
-from tests.support.global_sim import POLICY_DIGEST, SPEC_BYTES
+from tests.support.global_sim import SPEC_BYTES
+from tests.support.memory_consortium import POLICY_DIGEST
 from tests.support.processes import is_alive
 from tests.support.waiting import until
 from tier_global.errors import InnerJobError, InnerJobRefusedError, InnerJobTimeoutError, SetupError

@@ -1,6 +1,5 @@
 """Tests for the node: what it rejects, what it signs, and how it replays stored replies."""
 
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -11,24 +10,15 @@ import collegium
 from collegium.common.hub_errors import HubUnavailableError
 from contracts.digests import sha256_digest
 from contracts.job import CANCEL_FILE, Job, JobFiles
-from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE, Opening
+from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE
 from contracts.protocol.phase import Phase
-from contracts.protocol.settlement import ProposalTally, Standing
+from contracts.protocol.settlement import sort_addresses
 from contracts.protocol.signatures import recover_signer
 from contracts.protocol.views import RoundView
 from contracts.versions import NODE_MESSAGES
 from tests.support import global_sim
-from tests.support.global_sim import (
-    DOMAIN,
-    GRANT,
-    INITIAL_ADAPTER,
-    PHASE_S,
-    POLICY_DIGEST,
-    SPEC,
-    Sim,
-    SimNode,
-    make_adapter,
-)
+from tests.support.global_sim import GRANT, INITIAL_ADAPTER, PHASE_S, SPEC, Sim, SimNode, make_adapter
+from tests.support.memory_consortium import DOMAIN, POLICY_DIGEST
 from tests.support.waiting import until
 from tier_global.errors import ChainUnavailableError, InnerJobRefusedError, InnerJobTimeoutError
 from tier_global.keys import SigningKey
@@ -59,18 +49,15 @@ ATTEST = AttestRequest(task=1, round=1, grant=GRANT)
 
 @pytest.fixture
 def sim(tmp_path: Path) -> Sim:
-    sim = Sim(tmp_path)
-    sim.chain.advance()
-    assert sim.chain.phase is Phase.TRAINING
-    return sim
+    return Sim(tmp_path, phase=Phase.TRAINING)
 
 
 def first_proposer(sim: Sim) -> SimNode:
-    return sim.nodes[sim.chain.proposers[0]]
+    return sim.nodes[sim.proposers[0]]
 
 
 def send(sim: Sim, request: Request, node: SimNode | None = None) -> Reply:
-    return (node or first_proposer(sim)).handle(request, sim.chain)
+    return (node or first_proposer(sim)).handle(request, sim)
 
 
 def train_request(**changes: Any) -> TrainRequest:
@@ -84,17 +71,15 @@ def refusal_code(reply: Reply) -> str:
 
 def propose_others(sim: Sim, adapters: dict[str, bytes]) -> None:
     """Put these adapters on chain as proposals and advance to voting."""
-    for node, data in adapters.items():
-        sim.chain.artifacts[sha256_digest(data)] = data
-        sim.chain.openings[node] = Opening(
-            node=node,
-            task=1,
-            round=1,
-            context=sim.chain.context,
-            adapter_digest=sha256_digest(data),
-            report_digest=PARENT,
-        )
-    sim.chain._enter(Phase.COMMITTING)
+    sim.artifacts |= {sha256_digest(data): data for data in adapters.values()}
+    sim.propose(adapters, {node: sha256_digest(data) for node, data in adapters.items()})
+    sim.open()
+    sim.advance()
+
+
+def propose_two(sim: Sim, level: float = 0.0) -> None:
+    """Advance to voting on the adapters 1 and 2, from the first two proposers."""
+    propose_others(sim, {sim.proposers[0]: make_adapter(1, level), sim.proposers[1]: make_adapter(2, level)})
 
 
 # Identity
@@ -119,12 +104,14 @@ def test_inner_tier_gets_the_policy_digest_approved_on_chain(sim: Sim) -> None:
     assert [job.policy_digest for job in first_proposer(sim).inner.received] == [POLICY_DIGEST]
 
 
-def test_aborted_rounds_do_not_advance_the_schedule(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
-    sim.chain.earlier = dict.fromkeys(range(1, 12), replace(sim.chain.round(1, 1), phase=Phase.ABORTED))
-    monkeypatch.setattr(global_sim, "ROUND", 12)
-    sim.chain.rounds_played = 3
+def test_aborted_rounds_do_not_advance_the_schedule(sim: Sim) -> None:
+    sim.play_until(Phase.ABORTED)
+    for outcome in (Phase.REJECTED, Phase.REJECTED, Phase.ABORTED, Phase.REJECTED):
+        sim.play_round(outcome=outcome)
+    sim.request()
+    sim.advance()
 
-    assert isinstance(send(sim, train_request(round=12)), TrainReply)
+    assert isinstance(send(sim, train_request(round=6)), TrainReply)
     assert [job.round_number for job in first_proposer(sim).inner.received] == [4]
 
 
@@ -132,11 +119,14 @@ def test_a_vote_scales_harm_by_the_position_in_the_schedule(
     sim: Sim, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tier_global.rounds.scoring.compute_harm_scale", lambda _, position: position)
-    propose_others(sim, {sim.chain.proposers[0]: make_adapter(1, -0.5)})
-    early, late = [sim.nodes[each] for each in sim.chain.voters if each != sim.chain.proposers[0]][:2]
+    early, late = sim.nodes[sim.voters[0]], sim.nodes[sim.proposers[2]]
+    propose_two(sim, level=-0.5)
     send(sim, COMMIT, early)
-    sim.chain.rounds_played = 2
-    send(sim, COMMIT, late)
+    sim.play_until(Phase.REJECTED)
+    sim.play_round(outcome=Phase.REJECTED)
+    sim.request()
+    propose_two(sim, level=-0.5)
+    send(sim, COMMIT.model_copy(update={"round": 3}), late)
 
     assert late.stored_scores()[0] == 3 * early.stored_scores()[0] < 0
 
@@ -172,14 +162,14 @@ def test_a_proposal_is_signed_for_what_was_trained(sim: Sim) -> None:
 
     assert isinstance(reply, TrainReply)
     for digest in (reply.opening.adapter_digest, reply.opening.report_digest):
-        assert sha256_digest(sim.chain.artifacts[digest]) == digest
-    assert (reply.proposal.context, reply.proposal.seal) == (sim.chain.context, reply.opening.seal(PARENT))
+        assert sha256_digest(sim.artifacts[digest]) == digest
+    assert (reply.proposal.context, reply.proposal.seal) == (sim.round.context, reply.opening.seal(PARENT))
     assert recover_signer(reply.proposal.digest(DOMAIN), reply.signature) == first_proposer(sim).address
 
 
 def test_node_with_a_rotated_out_key_refuses_work(sim: Sim) -> None:
     node = first_proposer(sim)
-    sim.chain.nodes[node.address] = next(other for other in sim.nodes if other != node.address)
+    sim.rotate(node.address)
 
     assert refusal_code(send(sim, train_request())) == "wrong_key"
     assert node.inner.jobs["train"] == 0
@@ -189,7 +179,7 @@ def test_stored_reply_is_signed_again_with_a_new_key(sim: Sim) -> None:
     before = send(sim, train_request())
     node = first_proposer(sim)
     node.key = SigningKey("0x" + "77" * 32)
-    sim.chain.nodes[node.address] = node.key.address
+    sim.rotate(node.address, node.key.address)
 
     after = send(sim, train_request())
 
@@ -204,10 +194,10 @@ def test_repeated_request_does_not_retrain(sim: Sim) -> None:
     reply = send(sim, train_request())
     assert isinstance(reply, TrainReply)
     # Not even if the hub has lost everything: the node uploads the proposal's files again.
-    sim.chain.artifacts.clear()
+    sim.artifacts.clear()
 
     assert send(sim, train_request()) == reply
-    assert sim.chain.artifacts.keys() == {reply.opening.adapter_digest, reply.opening.report_digest}
+    assert sim.artifacts.keys() == {reply.opening.adapter_digest, reply.opening.report_digest}
     assert first_proposer(sim).inner.jobs["train"] == 1
 
 
@@ -228,75 +218,73 @@ def test_failed_upload_does_not_cause_retraining(sim: Sim, monkeypatch: pytest.M
 def test_artifact_that_does_not_match_the_on_chain_digest_is_rejected(
     sim: Sim, digest: str, given: bytes | None
 ) -> None:
-    del sim.chain.artifacts[digest]
-    sim.chain.artifacts |= {digest: given} if given else {}
+    del sim.artifacts[digest]
+    sim.artifacts |= {digest: given} if given else {}
 
     assert refusal_code(send(sim, train_request())) == "hub_unavailable"
     assert first_proposer(sim).inner.jobs["train"] == 0
 
 
 def test_a_node_that_was_not_drawn_does_not_train(sim: Sim) -> None:
-    not_drawn = sim.nodes[sim.chain.voters[3]]
+    not_drawn = sim.nodes[sim.voters[0]]
 
     assert refusal_code(send(sim, train_request(), not_drawn)) == "not_drawn"
     assert not_drawn.inner.jobs["train"] == 0
 
 
-def test_a_task_that_the_node_has_not_approved_is_refused(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
-    facts = replace(sim.chain.task(1), approved=())
-    monkeypatch.setattr(sim.chain, "task", lambda task: facts)
+def test_a_task_that_the_node_has_not_approved_is_refused(sim: Sim) -> None:
+    sim.revoke(sim.proposers[0])
 
     assert refusal_code(send(sim, train_request())) == "not_approved"
 
 
 def test_a_parent_that_breaks_the_manifest_is_refused(sim: Sim) -> None:
     broken = b"a parent that is no adapter"
-    sim.chain.parent_digest = sha256_digest(broken)
-    sim.chain.artifacts[sha256_digest(broken)] = broken
+    sim.round.parent_digest = sha256_digest(broken)
+    sim.artifacts[sha256_digest(broken)] = broken
 
     assert refusal_code(send(sim, train_request())) == "not_safetensors"
 
 
 def test_after_the_deadline_there_is_no_training(sim: Sim) -> None:
-    sim.clock.sleep(PHASE_S + 1)
+    sim.sleep(PHASE_S + 1)
 
     assert refusal_code(send(sim, train_request())) == "too_late"
 
 
 @pytest.mark.parametrize("phase", [Phase.COMMITTING, Phase.ATTESTING, Phase.FINAL, Phase.ABORTED, Phase.NONE])
-def test_out_of_phase_there_is_no_training(sim: Sim, phase: Phase) -> None:
-    sim.chain.phase = phase
-
-    assert refusal_code(send(sim, train_request())) == "wrong_phase"
+def test_out_of_phase_there_is_no_training(tmp_path: Path, phase: Phase) -> None:
+    assert refusal_code(send(Sim(tmp_path, phase=phase), train_request())) == "wrong_phase"
 
 
-def test_an_early_request_is_held_until_the_phase_begins(sim: Sim) -> None:
-    sim.chain.phase = Phase.REQUESTED
-    facts = sim.chain.round
+def test_an_early_request_is_held_until_the_phase_begins(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sim = Sim(tmp_path)
+    facts = sim.view.round
 
     def begins_after_five_seconds(task: int, round_number: int) -> RoundView:
-        if sim.clock.now_unix_s() > 1_000_005:
-            sim.chain.phase = Phase.TRAINING
+        if sim.monotonic_s() > 5:
+            sim.play_until(Phase.TRAINING)
         return facts(task, round_number)
 
-    sim.chain.round = begins_after_five_seconds  # type: ignore[method-assign]
+    monkeypatch.setattr(sim.view, "round", begins_after_five_seconds)
 
     assert isinstance(send(sim, train_request()), TrainReply)
 
 
-def test_early_request_is_held_for_a_limited_time(sim: Sim) -> None:
-    sim.chain.phase = Phase.REQUESTED
-    before_unix_s = sim.clock.now_unix_s()
+def test_early_request_is_held_for_a_limited_time(tmp_path: Path) -> None:
+    sim = Sim(tmp_path)
 
     assert refusal_code(send(sim, train_request())) == "too_early"
-    assert 15 < sim.clock.now_unix_s() - before_unix_s < 25
+    assert 15 < sim.monotonic_s() < 25
 
 
 def test_a_request_two_phases_early_is_not_held(sim: Sim) -> None:
-    before_unix_s = sim.clock.now_unix_s()
+    before_unix_s = sim.now_unix_s()
 
     assert refusal_code(send(sim, RevealRequest(task=1, round=1))) == "too_early"
-    assert sim.clock.now_unix_s() == before_unix_s
+    assert sim.now_unix_s() == before_unix_s
 
 
 def test_the_work_ends_before_the_deadline(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -309,7 +297,7 @@ def test_the_work_ends_before_the_deadline(sim: Sim, monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(first_proposer(sim).inner, "train", late)
 
     assert refusal_code(send(sim, train_request())) == "too_late"
-    assert sim.clock.now_unix_s() < seen[0] < sim.chain.deadline_unix_s
+    assert sim.now_unix_s() < seen[0] < sim.round.deadline_unix_s
 
 
 def test_own_adapter_is_validated_before_signing(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -333,7 +321,7 @@ def test_unreachable_chain_is_reported(sim: Sim, monkeypatch: pytest.MonkeyPatch
     def down(task: int, round_number: int) -> RoundView:
         raise ChainUnavailableError("eth_call failed: http://node.internal:8545 refused")
 
-    monkeypatch.setattr(sim.chain, "round", down)
+    monkeypatch.setattr(sim.view, "round", down)
 
     reply = send(sim, train_request())
     assert isinstance(reply, RefusalReply)
@@ -344,14 +332,14 @@ def test_unreachable_chain_is_reported(sim: Sim, monkeypatch: pytest.MonkeyPatch
 def test_seal_is_opened_from_the_database(sim: Sim) -> None:
     sealed, request = send(sim, train_request()), OpenRequest(task=1, round=1, grant=GRANT)
     assert refusal_code(send(sim, request)) == "too_early"
-    sim.chain._enter(Phase.OPENING)
+    sim.round.phase = Phase.OPENING
 
     opened = send(sim, request)
 
     assert isinstance(sealed, TrainReply)
     assert isinstance(opened, OpenReply)
     assert opened.opening == sealed.opening
-    assert refusal_code(send(sim, request, sim.nodes[sim.chain.proposers[1]])) == "not_sealed"
+    assert refusal_code(send(sim, request, sim.nodes[sim.proposers[1]])) == "not_sealed"
 
 
 # Voting
@@ -359,7 +347,7 @@ def test_seal_is_opened_from_the_database(sim: Sim) -> None:
 
 def test_each_kind_of_proposal_gets_its_score(sim: Sim) -> None:
     broken = b"bytes with the promised digest"
-    one, other, third = sim.chain.proposers
+    one, other, third = sim.proposers
     voter = sim.nodes[other]
     propose_others(sim, {one: make_adapter(1), other: make_adapter(2), third: broken})
     order = sorted((one, other, third), key=lambda node: int(node, 16))
@@ -376,11 +364,11 @@ def test_each_kind_of_proposal_gets_its_score(sim: Sim) -> None:
 
 
 def test_missing_or_substituted_adapters_are_scored_unavailable(sim: Sim) -> None:
-    voter = sim.nodes[sim.chain.voters[3]]
-    one, other, third = sorted(sim.chain.proposers, key=lambda node: int(node, 16))
+    voter = sim.nodes[sim.voters[0]]
+    one, other, third = sorted(sim.proposers, key=lambda node: int(node, 16))
     propose_others(sim, {one: make_adapter(1), other: make_adapter(2), third: make_adapter(3)})
-    sim.chain.artifacts[sha256_digest(make_adapter(2))] = make_adapter(8)
-    del sim.chain.artifacts[sha256_digest(make_adapter(3))]
+    sim.artifacts[sha256_digest(make_adapter(2))] = make_adapter(8)
+    del sim.artifacts[sha256_digest(make_adapter(3))]
 
     reply = send(sim, COMMIT, voter)
 
@@ -390,20 +378,20 @@ def test_missing_or_substituted_adapters_are_scored_unavailable(sim: Sim) -> Non
 
 @pytest.mark.parametrize(("withheld", "scored"), [(1, 2), (2, 1)])
 def test_a_voter_scores_the_proposals_that_it_has(sim: Sim, withheld: int, scored: int) -> None:
-    voter = sim.nodes[sim.chain.voters[3]]
+    voter = sim.nodes[sim.voters[0]]
     adapters = [make_adapter(seed) for seed in (1, 2, 3)]
-    propose_others(sim, dict(zip(sim.chain.proposers, adapters, strict=True)))
+    propose_others(sim, dict(zip(sim.proposers, adapters, strict=True)))
     for adapter in adapters[:withheld]:
-        del sim.chain.artifacts[sha256_digest(adapter)]
+        del sim.artifacts[sha256_digest(adapter)]
 
     assert isinstance(send(sim, COMMIT, voter), CommitReply)
     assert sum(score != UNAVAILABLE_SCORE for score in voter.stored_scores()) == scored
 
 
 def test_hub_denying_access_does_not_mark_proposals_unavailable(sim: Sim) -> None:
-    """The voter has the spec and parent from training, and lacks only the proposal."""
+    """The voter has the spec and parent from training, and lacks only the proposals."""
     send(sim, train_request())
-    propose_others(sim, {sim.chain.proposers[1]: make_adapter(1)})
+    propose_two(sim)
 
     assert refusal_code(send(sim, COMMIT.model_copy(update={"grant": "ended"}))) == "hub_unavailable"
     assert isinstance(send(sim, COMMIT), CommitReply)
@@ -411,7 +399,7 @@ def test_hub_denying_access_does_not_mark_proposals_unavailable(sim: Sim) -> Non
 
 
 def test_a_vote_writes_no_aggregates(sim: Sim) -> None:
-    adapters = dict(zip(sim.chain.proposers, map(make_adapter, (1, 2, 3)), strict=True))
+    adapters = dict(zip(sim.proposers, map(make_adapter, (1, 2, 3)), strict=True))
     propose_others(sim, adapters)
     send(sim, COMMIT)
 
@@ -420,8 +408,8 @@ def test_a_vote_writes_no_aggregates(sim: Sim) -> None:
 
 
 def test_repeated_request_gets_the_same_commitment(sim: Sim) -> None:
-    voter = sim.nodes[sim.chain.voters[3]]
-    propose_others(sim, {sim.chain.proposers[0]: make_adapter(1)})
+    voter = sim.nodes[sim.voters[0]]
+    propose_two(sim)
 
     reply = send(sim, COMMIT, voter)
 
@@ -430,7 +418,7 @@ def test_repeated_request_gets_the_same_commitment(sim: Sim) -> None:
 
 
 def test_two_voters_never_share_a_salt(sim: Sim) -> None:
-    propose_others(sim, {sim.chain.proposers[0]: make_adapter(1)})
+    propose_two(sim)
     for voter in sim.nodes.values():
         send(sim, COMMIT, voter)
 
@@ -438,27 +426,27 @@ def test_two_voters_never_share_a_salt(sim: Sim) -> None:
 
 
 def test_a_reveal_waits_for_the_chain(sim: Sim) -> None:
-    voter = sim.nodes[sim.chain.voters[3]]
-    propose_others(sim, {sim.chain.proposers[0]: make_adapter(1)})
+    voter = sim.nodes[sim.voters[0]]
+    propose_two(sim)
     commit = send(sim, COMMIT, voter)
     assert isinstance(commit, CommitReply)
 
     # Whatever the coordinator claims, scores stay secret while others can still commit.
     assert refusal_code(send(sim, RevealRequest(task=1, round=1), voter)) == "too_early"
 
-    sim.chain.commits[voter.address] = commit.commit
-    sim.chain.phase = Phase.REVEALING
-    sim.chain.deadline_unix_s = int(sim.clock.now_unix_s()) + PHASE_S
+    sim.hub.submit(commit.commit, commit.signature, None)
+    sim.play_until(Phase.REVEALING)
     reveal = send(sim, RevealRequest(task=1, round=1), voter)
     assert isinstance(reveal, RevealReply)
     assert reveal.reveal.commitment == commit.commit.commitment
 
 
 def test_without_a_commitment_on_chain_there_is_no_reveal(sim: Sim) -> None:
-    voter = sim.nodes[sim.chain.voters[3]]
-    propose_others(sim, {sim.chain.proposers[0]: make_adapter(1)})
+    voter = sim.nodes[sim.voters[0]]
+    propose_two(sim)
     send(sim, COMMIT, voter)
-    sim.chain.phase = Phase.REVEALING
+    sim.commit(sim.proposers)
+    sim.advance()
 
     assert refusal_code(send(sim, RevealRequest(task=1, round=1), voter)) == "not_committed"
 
@@ -466,15 +454,14 @@ def test_without_a_commitment_on_chain_there_is_no_reveal(sim: Sim) -> None:
 # Attesting
 
 
-def attesting(sim: Sim) -> SimNode:
+def attesting(sim: Sim, is_first_refused: bool = False) -> SimNode:
     """A voter that has scored two proposals, in a round that is being attested."""
-    voter = sim.nodes[sim.chain.voters[3]]
-    adapters = [make_adapter(1), make_adapter(2)]
-    propose_others(sim, dict(zip(sim.chain.proposers[:2], adapters, strict=True)))
+    voter = sim.nodes[sim.voters[0]]
+    propose_two(sim)
     assert isinstance(send(sim, COMMIT, voter), CommitReply)
-    sim.chain.tallies = {node: ProposalTally(node, Standing.ACCEPTED, 0) for node in sim.chain.openings}
-    sim.chain.phase = Phase.ATTESTING
-    sim.chain.deadline_unix_s = int(sim.clock.now_unix_s()) + PHASE_S
+    harmful = sim.proposers[0] if is_first_refused else None
+    scores = tuple(-1_000_000 if node == harmful else 0 for node in sort_addresses(sim.round.opened))
+    sim.play_until(Phase.ATTESTING, dict.fromkeys(sim.voters, scores))
     return voter
 
 
@@ -489,8 +476,7 @@ def test_attestation_reuses_the_evaluated_losses(sim: Sim) -> None:
 
 
 def test_attestation_after_a_rejection_evaluates_the_accepted_proposals(sim: Sim) -> None:
-    voter = attesting(sim)
-    sim.chain.refused = frozenset({sim.chain.proposers[0]})
+    voter = attesting(sim, is_first_refused=True)
 
     reply = send(sim, ATTEST, voter)
 
@@ -502,7 +488,7 @@ def test_attestation_after_a_rejection_evaluates_the_accepted_proposals(sim: Sim
 
 def test_a_voter_that_did_not_score_fetches_what_it_attests(sim: Sim) -> None:
     attesting(sim)
-    newcomer = sim.nodes[sim.chain.voters[2]]
+    newcomer = sim.nodes[sim.proposers[2]]
 
     assert isinstance(send(sim, ATTEST, newcomer), AttestReply)
     assert newcomer.inner.evaluated == ["accepted"]
@@ -510,58 +496,55 @@ def test_a_voter_that_did_not_score_fetches_what_it_attests(sim: Sim) -> None:
 
 def test_substituted_adapters_are_not_attested(sim: Sim) -> None:
     attesting(sim)
-    sim.chain.artifacts[sha256_digest(make_adapter(2))] = make_adapter(8)
+    sim.artifacts[sha256_digest(make_adapter(2))] = make_adapter(8)
 
-    assert refusal_code(send(sim, ATTEST, sim.nodes[sim.chain.voters[2]])) == "hub_unavailable"
-
-
-def finalize(sim: Sim, monkeypatch: pytest.MonkeyPatch, digest: str) -> None:
-    """End the round with this model. The next one has the same proposals."""
-    chain, number = sim.chain, global_sim.ROUND
-    chain.earlier[number] = replace(chain.round(1, number), phase=Phase.FINAL, aggregate_digest=digest)
-    chain.parent_digest = digest
-    monkeypatch.setattr(global_sim, "ROUND", number + 1)
+    assert refusal_code(send(sim, ATTEST, sim.nodes[sim.proposers[2]])) == "hub_unavailable"
 
 
-def test_true_aggregate_of_a_forged_parent_is_not_used(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
+def finalize(sim: Sim, digest: str) -> None:
+    """End the round with this model, and start the next one."""
+    sim.attest(aggregate=digest)
+    sim.play_until(Phase.FINAL)
+    sim.request()
+    sim.advance()
+
+
+def test_true_aggregate_of_a_forged_parent_is_not_used(sim: Sim) -> None:
     attested = send(sim, ATTEST, attesting(sim))
     assert isinstance(attested, AttestReply)
-    sim.chain.artifacts[forged := sha256_digest(make_adapter(99))] = make_adapter(99)
-    finalize(sim, monkeypatch, forged)
-    # A mean does not depend on the parent.
-    finalize(sim, monkeypatch, attested.attestation.aggregate_digest)
-    sim.chain.proposers = sim.chain.voters
+    sim.artifacts[forged := sha256_digest(make_adapter(99))] = make_adapter(99)
+    finalize(sim, forged)
+    # The same proposals give the same aggregate, because a mean does not depend on the parent.
+    propose_two(sim)
+    sim.play_until(Phase.ATTESTING)
+    finalize(sim, attested.attestation.aggregate_digest)
 
-    for phase, kind in (
-        (Phase.TRAINING, TrainRequest),
-        (Phase.COMMITTING, CommitRequest),
-        (Phase.ATTESTING, AttestRequest),
+    for phase, kind, drawn in (
+        (Phase.TRAINING, TrainRequest, sim.proposers),
+        (Phase.COMMITTING, CommitRequest, sim.voters),
+        (Phase.ATTESTING, AttestRequest, sim.voters),
     ):
-        sim.chain._enter(phase)
-        for node in sim.nodes.values():
+        sim.play_until(phase)
+        for node in (sim.nodes[each] for each in drawn):
             assert refusal_code(send(sim, kind(task=1, round=3, grant=GRANT), node)) == "aggregate_mismatch"
             assert forged not in node.fetched
 
 
-def test_what_a_voter_attested_is_its_parent_in_the_next_round(
-    sim: Sim, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_what_a_voter_attested_is_its_parent_in_the_next_round(sim: Sim) -> None:
     voter = attesting(sim)
     attested = send(sim, ATTEST, voter)
     assert isinstance(attested, AttestReply)
-    finalize(sim, monkeypatch, attested.attestation.aggregate_digest)
-    sim.chain.proposers = (voter.address,)
-    sim.chain._enter(Phase.TRAINING)
+    sim.networks = {voter.address: voter.network} | sim.networks
+    finalize(sim, attested.attestation.aggregate_digest)
     voter.fetched.clear()
 
     assert isinstance(send(sim, train_request(round=2), voter), TrainReply)
     assert voter.fetched == []
 
 
-def test_reorganised_round_is_a_new_request(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reorganised_round_is_a_new_request(sim: Sim) -> None:
     before = send(sim, train_request())
-    facts = sim.chain.round(1, 1)
-    monkeypatch.setattr(sim.chain, "round", lambda *_: replace(facts, context="0x" + "ee" * 16))
+    sim.round.context = "0x" + "ee" * 16
 
     after = send(sim, train_request())
 
@@ -574,10 +557,10 @@ def test_reorganised_round_is_a_new_request(sim: Sim, monkeypatch: pytest.Monkey
 def test_a_job_is_cancelled_once_its_phase_has_ended(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
     def train(job: Job, files: JobFiles, out: Path) -> TrainingResult:
         out.mkdir(parents=True, exist_ok=True)
-        with patch.object(sim.chain, "round", wraps=sim.chain.round) as read_round:
+        with patch.object(sim.view, "round", wraps=sim.view.round) as read_round:
             until(lambda: read_round.call_count > 2)
         assert not (out / CANCEL_FILE).exists()
-        propose_others(sim, {})
+        sim.play_until(Phase.COMMITTING)
         until((out / CANCEL_FILE).exists)
         raise InnerJobTimeoutError("cancelled")
 

@@ -8,7 +8,8 @@ import pytest
 from collegium.common.system.retry import INITIAL_BACKOFF_S, MAX_BACKOFF_S, Backoff
 from contracts.digests import sha256_digest
 from tests.support.errors import raises_invalid_adapter
-from tests.support.global_sim import INITIAL_ADAPTER, MANIFEST, SimClock, SimStore
+from tests.support.global_sim import INITIAL_ADAPTER, MANIFEST, SimStore
+from tests.support.memory_consortium import SimClock
 from tests.support.node_settings import set_settings
 from tier_global.coordinator.roster import NodeIdCache
 from tier_global.errors import NodeRefusalError, SetupError

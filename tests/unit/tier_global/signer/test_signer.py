@@ -7,7 +7,7 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +16,8 @@ import pytest
 from contracts.protocol.messages import Attestation, Commit, Proposal
 from contracts.protocol.phase import Phase
 from contracts.protocol.signatures import personal_digest, recover_signer
-from tests.support.global_sim import DOMAIN, ROUND, TASK, Sim, SimRound
+from tests.support.global_sim import ROUND, Sim
+from tests.support.memory_consortium import DOMAIN, TASK
 from tier_global.errors import ChainUnavailableError, NodeRefusalError, SetupError
 from tier_global.keys import SigningKey
 from tier_global.rounds.exchange import build_identity_text
@@ -36,16 +37,12 @@ class SignerRig:
     folder: Path
     key: SigningKey
 
-    @property
-    def chain(self) -> SimRound:
-        return self.sim.chain
-
     @contextmanager
     def signer(self) -> Iterator[ValidatingSigner]:
         """Start a new signer on the same database."""
         with SignatureLog(self.folder / "signed.sqlite") as record:
             key = KeySigner(self.key.address, self.key, DOMAIN)
-            yield ValidatingSigner(key, DOMAIN, self.chain, self.sim.clock, record)
+            yield ValidatingSigner(key, DOMAIN, self.sim.view, self.sim, record)
 
     def sign(self, message: SignedRoundMessage) -> str:
         with self.signer() as signer:
@@ -62,7 +59,7 @@ class SignerRig:
             "node": self.key.address,
             "task": TASK,
             "round": ROUND,
-            "context": self.chain.context,
+            "context": self.sim.round.context,
         }
         digest = "0x" + "ab" * 32
         if phase is Phase.TRAINING:
@@ -72,7 +69,10 @@ class SignerRig:
         return Attestation.parse(fields | {"aggregate_digest": digest, "score_micronats": 5} | changes)
 
     def enter(self, phase: Phase) -> None:
-        self.chain._enter(phase)
+        """Play a new round up to a phase."""
+        if phase is not Phase.NONE:
+            self.sim.request()
+            self.sim.play_until(phase)
 
 
 PHASES = [Phase.TRAINING, Phase.COMMITTING, Phase.ATTESTING]
@@ -85,8 +85,8 @@ VARIED = {
 
 @pytest.fixture
 def rig(tmp_path: Path) -> SignerRig:
-    sim = Sim(tmp_path)
-    return SignerRig(sim, tmp_path, sim.nodes[sim.chain.proposers[0]].key)
+    sim = Sim(tmp_path, phase=Phase.NONE)
+    return SignerRig(sim, tmp_path, sim.nodes[sim.proposers[0]].key)
 
 
 # Accepted requests
@@ -112,23 +112,24 @@ def test_same_message_is_signed_again_but_a_conflicting_one_never(rig: SignerRig
     assert rig.sign(message) == signature
 
 
-def test_reorganised_round_is_signed_anew(rig: SignerRig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reorganised_round_is_signed_anew(rig: SignerRig) -> None:
     rig.enter(Phase.TRAINING)
     rig.sign(rig.message(Phase.TRAINING))
 
-    monkeypatch.setattr(SimRound, "context", "0x" + "77" * 16)
+    rig.sim.round.context = "0x" + "77" * 16
 
     rig.sign(rig.message(Phase.TRAINING, seal="0x" + "cd" * 32))
 
 
 def test_identity_is_signed_only_while_the_round_is_open(rig: SignerRig) -> None:
+    rig.enter(Phase.REQUESTED)
     with rig.signer() as signer:
         signature = signer.identify(TASK, ROUND, CHALLENGE)
         text = build_identity_text(DOMAIN.chain_id, rig.key.address, TASK, ROUND, CHALLENGE)
         assert recover_signer(personal_digest(text), signature) == rig.key.address
 
         for phase in (Phase.NONE, Phase.FINAL, Phase.ABORTED):
-            rig.chain.phase = phase
+            rig.sim.round.phase = phase
             with pytest.raises(NodeRefusalError, match="not open"):
                 signer.identify(TASK, ROUND, CHALLENGE)
 
@@ -151,7 +152,7 @@ def test_no_message_is_signed_outside_its_phase(rig: SignerRig, phase: Phase, no
 @pytest.mark.parametrize("phase", PHASES)
 def test_message_that_contradicts_the_chain_is_not_signed(rig: SignerRig, phase: Phase) -> None:
     rig.enter(phase)
-    other = rig.chain.voters[-1]
+    other = rig.sim.voters[0]
 
     assert rig.refusal(rig.message(phase, context="0x" + "99" * 16)) == "wrong_context"
     assert rig.refusal(rig.message(phase, node=other)) == "foreign_node"
@@ -162,26 +163,22 @@ def test_message_that_contradicts_the_chain_is_not_signed(rig: SignerRig, phase:
 @pytest.mark.parametrize("phase", PHASES)
 def test_a_node_that_was_not_drawn_signs_nothing(rig: SignerRig, phase: Phase) -> None:
     rig.enter(phase)
-    rig.chain.proposers = rig.chain.proposers[1:]
-    rig.chain.voters = rig.chain.voters[1:]
+    rig.sim.round.proposers = rig.sim.round.voters = rig.sim.proposers[1:]
 
     assert rig.refusal(rig.message(phase)) == "not_drawn"
 
 
 @pytest.mark.parametrize("phase", PHASES)
-def test_a_task_that_the_node_does_not_approve_is_not_signed_for(
-    rig: SignerRig, phase: Phase, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_task_that_the_node_does_not_approve_is_not_signed_for(rig: SignerRig, phase: Phase) -> None:
     rig.enter(phase)
-    facts = rig.chain.task(TASK)
-    monkeypatch.setattr(rig.chain, "task", lambda task: replace(facts, approved=()))
+    rig.sim.revoke(rig.key.address)
 
     assert rig.refusal(rig.message(phase)) == "not_approved"
 
 
 def test_a_key_that_was_rotated_out_signs_nothing(rig: SignerRig) -> None:
     rig.enter(Phase.TRAINING)
-    rig.chain.nodes[rig.key.address] = rig.chain.voters[-1]
+    rig.sim.rotate(rig.key.address)
 
     assert rig.refusal(rig.message(Phase.TRAINING)) == "wrong_key"
 
@@ -189,7 +186,7 @@ def test_a_key_that_was_rotated_out_signs_nothing(rig: SignerRig) -> None:
 def test_nothing_is_signed_after_the_deadline(rig: SignerRig) -> None:
     rig.enter(Phase.TRAINING)
     message = rig.message(Phase.TRAINING)
-    rig.sim.clock.sleep(rig.chain.deadline_unix_s - rig.sim.clock.now_unix_s() + 1)
+    rig.sim.sleep(rig.sim.round.deadline_unix_s - rig.sim.now_unix_s() + 1)
 
     assert rig.refusal(message) == "too_late"
 
@@ -330,7 +327,7 @@ def test_unreachable_chain_causes_a_refusal(rig: SignerRig, monkeypatch: pytest.
     def unavailable(*_: object) -> None:
         raise ChainUnavailableError("gone")
 
-    monkeypatch.setattr(rig.chain, "round", unavailable)
+    monkeypatch.setattr(rig.sim.view, "round", unavailable)
     request = {"kind": "identify", "task": TASK, "round": ROUND, "challenge": CHALLENGE}
     with rig.signer() as signer:
         assert handle_request(json.dumps(request).encode(), signer).refusal == "chain_unavailable"

@@ -10,8 +10,8 @@ from contracts.api.ledger import IntentStatus
 from contracts.protocol.events import Proposed
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import Intent
+from tests.support.chain_double import GAS, MAX_IN_A_BATCH
 from tests.support.databases import Databases
-from tests.support.orchestrator_chain_double import GAS, MAX_IN_A_BATCH
 from tests.support.orchestrator_double_rig import DOMAIN, Rig
 from tests.support.orchestrator_rig import BY_ADDRESS
 

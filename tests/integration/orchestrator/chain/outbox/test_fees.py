@@ -10,8 +10,8 @@ from contracts.api.ledger import IntentStatus
 from contracts.protocol.events import TaskCreated
 from orchestrator.chain.outbox.rules import Intent, replacement_fees
 from orchestrator.chain.outbox.service import OutboxProcessor
+from tests.support.chain_double import LaneDouble
 from tests.support.databases import Databases, open_test_database
-from tests.support.orchestrator_chain_double import LaneDouble
 from tests.support.outbox_rig import (
     CONFIRMATIONS,
     MAX_FEE_WEI,

@@ -17,8 +17,8 @@ from contracts.protocol.messages import Approval
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.ports import AnchorEpoch, ChainError, ExecuteAction, RelayApproval
 from orchestrator.events.queries import StreamRepository
+from tests.support.chain_double import GAS, LaneDouble
 from tests.support.databases import Databases, open_test_database
-from tests.support.orchestrator_chain_double import GAS, LaneDouble
 from tests.support.orchestrator_rig import ADMIN, DEPLOYMENT, NETWORKS, signed_action, task_terms
 from tests.support.outbox_rig import (
     CONFIRMATIONS,

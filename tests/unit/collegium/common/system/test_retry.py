@@ -9,7 +9,7 @@ from collegium.common.system.retry import (
     Backoff,
     call_with_retry,
 )
-from tests.support.global_sim import SimClock
+from tests.support.memory_consortium import SimClock
 
 
 def next_delay_s(backoff: Backoff[str], clock: SimClock) -> float:

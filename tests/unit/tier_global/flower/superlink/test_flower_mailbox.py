@@ -8,7 +8,7 @@ import pytest
 from flwr.app import ConfigRecord, Error, Message, RecordDict
 from flwr.supercore.task_identity import TaskIdentity
 
-from tests.support.global_sim import SimClock
+from tests.support.memory_consortium import SimClock
 from tier_global.errors import MalformedMessageError
 from tier_global.flower.superlink.flower_mailbox import PROBE_AFTER_S, FlowerMailbox
 from tier_global.rounds.exchange import RevealRequest

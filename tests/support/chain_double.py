@@ -2,20 +2,20 @@
 
 Its contracts are the Python reference, which the differential test checks against the Solidity. Only the test
 mines blocks, so it controls what happens between steps. The first block creates the council.
+`MemoryConsortium` scripts tasks and rounds on it.
 """
 
 import json
-import pickle
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
+from copy import copy
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, TypeVar
 
 from collegium.common.chain.errors import NonceUsedError
 from collegium.common.chain.transactions import FeeEstimate, Fees, SignedTransaction
 from contracts.digests import sha256_digest
 from contracts.protocol.events import CouncilChanged, Event
-from contracts.protocol.governance_actions import CreateTask, GovernanceCall
-from contracts.protocol.messages import Rotation
+from contracts.protocol.governance_actions import CreateTask
 from contracts.protocol.settlement import sort_addresses
 from contracts.protocol.signatures import derive_address
 from orchestrator.chain import ports as chain
@@ -35,9 +35,7 @@ from tests.support.orchestrator_rig import (
     COUNCIL_KEYS,
     DEPLOYMENT,
     FIRST_BLOCK_UNIX_S,
-    NETWORKS,
     THRESHOLD,
-    signed_action,
 )
 
 BLOCK_S = 1
@@ -53,6 +51,7 @@ _FUNCTIONS = {
     "attestation": "attest",
 }
 """Contract function names for the call kinds whose names differ."""
+_T = TypeVar("_T")
 
 
 class _Contracts(Reference):
@@ -65,13 +64,20 @@ class _Contracts(Reference):
         self.block = self.fork = self.now_unix_s = 0
         self.account_nonces: dict[str, int] = {}
         self.anchored: list[chain.AnchorEpoch] = []
+        self.seed: str | None = None
+        """If set, the block hash that the draw reads."""
 
     def block_hash(self, number: int) -> str:
-        return sha256_digest(f"{number} {self.fork}".encode())
+        return self.seed or sha256_digest(f"{number} {self.fork}".encode())
 
     def copy(self) -> "_Contracts":
-        # Several times as fast as deepcopy.
-        return pickle.loads(pickle.dumps(self))  # noqa: S301
+        """Return an independent copy. It shares the immutable values, which `deepcopy` would be slow on."""
+        state = _copy_with_containers(self)
+        state._chain = state
+        state.tasks = {number: _copy_with_containers(task) for number, task in self.tasks.items()}
+        for task in state.tasks.values():
+            task.rounds = [_copy_with_containers(each) for each in task.rounds]
+        return state
 
     def call(self, call: Call) -> None:
         """Execute a call. On RevertError, nothing but the events has changed."""
@@ -88,6 +94,15 @@ class _Contracts(Reference):
             case _:
                 kind = call_kind(call)
                 getattr(self, _FUNCTIONS.get(kind, kind))(*vars(call).values())
+
+
+def _copy_with_containers(original: _T) -> _T:
+    """Copy an object and its lists, sets and dicts, but not their items."""
+    copied = copy(original)
+    for name, value in vars(original).items():
+        if isinstance(value, list | set | dict):
+            setattr(copied, name, value.copy())
+    return copied
 
 
 @dataclass(frozen=True)
@@ -189,28 +204,11 @@ class ChainDouble:
 
     def send(self, call: Call, sender: str = FUNDERS[0]) -> None:
         """Mine a block with a third party's call ahead of the pool's. Raises RevertError."""
-        self._append(self._next(BLOCK_S, lambda state: state.call(call), sender))
+        self.transact(lambda state: state.call(call), BLOCK_S, sender)
 
-    def execute_action(self, call: GovernanceCall) -> None:
-        """Mine a block that executes a governance action."""
-        self.send(chain.ExecuteAction(signed_action(call, salt=(1 << 32) + len(self._blocks))))
-
-    def rotate(self, node: str) -> None:
-        """Mine a block that rotates a node's key: a single event that changes a single value."""
-        (key,) = (each.key for each in NETWORKS if each.address == node)
-        nonce = self.state.nonces[DEPLOYMENT.registry_domain, node]
-        message = Rotation(node=node, signer=f"0x{len(self._blocks):040}", nonce=nonce, expiry_unix_s=1 << 40)
-        self.send(chain.RelayRotation(message, message.sign(DEPLOYMENT.registry_domain, key)))
-
-    def pay_in(self, task: int, pool: int, nodes: Iterable[str]) -> None:
-        """Mine a block that funds a task's pool and deposits the nodes' collateral."""
-
-        def pay(state: _Contracts) -> None:
-            state.fund(task, pool)
-            for node in nodes:
-                state.deposit(task, node)
-
-        self._append(self._next(BLOCK_S, pay))
+    def transact(self, change: Callable[[_Contracts], None], seconds: int, sender: str) -> None:
+        """Like ``send``, for a function that calls the contracts, in a block ``seconds`` after the last."""
+        self._append(self._next(seconds, change, sender))
 
     # --- inside, and for lanes
 
