@@ -228,6 +228,16 @@ def forks(_fork_server: "socket") -> Iterator[None]:
         yield
 
 
+@pytest.fixture(scope="module")
+def forked_kinds(forks: None) -> Iterator[None]:
+    """Like `forks`, and also fork the sandboxed processes of plugins' kinds."""
+    from tests.support.processes import ForkedKindTree
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("tier_local.learning.kinds.sandboxed.channel.ProcessTree", ForkedKindTree)
+        yield
+
+
 @pytest.fixture
 def scenario(tmp_path: Path) -> Iterator["Scenario"]:
     """A scripted consortium for dashboard tests."""

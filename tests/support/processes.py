@@ -1,6 +1,31 @@
-"""Inspection of the processes that a test started."""
+"""Starting and inspecting a test's processes."""
+
+import subprocess
+from collections.abc import Mapping, Sequence
+from typing import Any
 
 import psutil
+
+from collegium.common.system import forking, sandbox
+from collegium.common.system.processes import ProcessTree
+
+
+class ForkedKindTree(ProcessTree):
+    """Starts a kind's process as a fork, in its usual sandbox.
+
+    The product never does that, because a plugin could read the fork server's environment in its memory.
+    """
+
+    def start(
+        self, command: Sequence[str], env: Mapping[str, str] | None = None, **popen: Any
+    ) -> subprocess.Popen[bytes]:
+        """Fork the command of `KindChannel`. Its connection becomes stdin: a fork inherits no other file."""
+        parsed = sandbox.parse_command(command)
+        assert parsed is not None
+        profile, (python, _isolated_mode, _m, module, _connection, *folders) = parsed
+        (popen["stdin"],) = popen.pop("pass_fds")
+        forked = profile.command([python, "-P", "-m", module, "0", *folders])
+        return forking.popen(forked, env=self.environment(env), **popen)
 
 
 def is_alive(pid: int) -> bool:

@@ -121,7 +121,7 @@ def popen(command: Sequence[str], **options: Any) -> subprocess.Popen[bytes]:
 
     Args:
         command: Forks run `collegium …` and `python [-P] -m …`, also inside of `Sandbox.command`.
-        **options: Of `subprocess.Popen`'s, a fork supports `env`, `stdin`, `stdout`, `stderr`,
+        **options: Of `subprocess.Popen`'s, a fork supports `cwd`, `env`, `stdin`, `stdout`, `stderr`,
             `start_new_session` and `process_group`.
     """
     if _server is not None and _is_python(command):
@@ -159,7 +159,7 @@ class _ForkedProcess(subprocess.Popen[bytes]):
         request = {
             "command": given["args"],
             "environment": dict(os.environ if given["env"] is None else given["env"]),
-            "folder": os.getcwd(),
+            "folder": os.path.abspath(given["cwd"] or os.curdir),
             "has_session": given["start_new_session"],
             "has_group": given["process_group"] == 0,
         }

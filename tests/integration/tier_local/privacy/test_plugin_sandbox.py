@@ -34,7 +34,7 @@ from tier_local.learning.training.error_boundary import ErrorBoundary
 from tier_local.learning.training.learner import Learner
 from tier_local.messages import is_failure
 
-pytestmark = pytest.mark.usefixtures("no_memory_limit")
+pytestmark = pytest.mark.usefixtures("forked_kinds", "no_memory_limit")
 
 KIND = """
 import contextlib, os, pathlib, socket, torch
@@ -106,6 +106,7 @@ for attempt in (
     slopes = dict(zip(spec.data.labels, run.load_adapter()["weight"].ravel(), strict=True))
     assert high - low == pytest.approx(slopes["yes"] - slopes["no"], abs=0.01)
     del run
+    # The worker and the doctor start the kind as an installation does, without a fork.
     set_settings(site.hospital.file, device="cpu", workers={"per_machine": 1})
     site.hospital = Hospital.load(site.hospital.file)
     assert not is_failure(site.request(task, "evaluate"))

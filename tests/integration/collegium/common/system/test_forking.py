@@ -58,6 +58,11 @@ def test_a_fork_has_the_callers_arguments_environment_folder_and_parenthood(
     }
 
 
+def test_a_fork_starts_in_the_given_folder(tmp_path: Path) -> None:
+    done = run(tmp_path, write_module(tmp_path, "describe", DESCRIBE), cwd=tmp_path)
+    assert json.loads(done.stdout)["folder"] == str(tmp_path)
+
+
 @pytest.mark.parametrize(
     "code",
     [
