@@ -158,7 +158,7 @@ release: $(addprefix sbom-,hub node hospital verify) ## build the wheel and a Cy
 # The SBOM lists what is actually installed: the wheel with one extra, in an empty environment.
 sbom-%: wheel $(TOOLS)/.ready
 	$(PYTHON) -m venv --clear --without-pip var/release/$*
-	$(TOOLS)/bin/pip --python var/release/$* install --quiet --no-compile -c constraints.txt '$(WHEEL)[$*]'
+	$(TOOLS)/bin/python -I deploy/install_packages.py --python var/release/$*/bin/python '$(WHEEL)[$*]'
 	$(TOOLS)/bin/cyclonedx-py environment var/release/$* --pyproject pyproject.toml --output-reproducible \
 	  --output-file dist/collegium-$(VERSION)-$*.cdx.json
 

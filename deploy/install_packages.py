@@ -1,12 +1,14 @@
 """Installs Python packages with uv into the virtual environment whose Python runs this file.
 
-    .venv/bin/python -I deploy/install_packages.py [--torch] ARGUMENT...
+    .venv/bin/python -I deploy/install_packages.py [--torch] [--python PYTHON] ARGUMENT...
 
 The arguments are those of `pip install`. Packages come from the sources that pip is configured for. With
 `--torch`, a machine without an NVIDIA driver first gets PyTorch's CPU build from PyTorch's own index, unless
-`UV_TORCH_BACKEND` names a build. `make setup` and `install.sh` run this, so it needs no package itself.
+`UV_TORCH_BACKEND` names a build. `--python` selects another environment, which then gets neither pip nor uv.
+`make setup`, `install.sh` and the Containerfile run this, so it needs no package itself.
 """
 
+import argparse
 import ast
 import os
 import shutil
@@ -65,15 +67,14 @@ def has_nvidia_driver() -> bool:
     return Path("/dev/nvidiactl").exists() or shutil.which("nvidia-smi") is not None
 
 
-def install_packages(arguments: Sequence[str], *, needs_torch: bool) -> None:
+def install_packages(arguments: Sequence[str], *, needs_torch: bool, python: str = sys.executable) -> None:
     """Install with uv, or else with pip. Raises `CalledProcessError` if pip fails too."""
-    pip_install = [*_PIP, "install", "--quiet", *_CONSTRAINTS]
+    install = ["install", "--quiet", *_CONSTRAINTS]
     if not _UV.exists():
-        subprocess.run([*pip_install, "--ignore-installed", "uv"], check=True)
+        subprocess.run([*_PIP, *install, "--ignore-installed", "uv"], check=True)
     settings = parse_pip_settings(subprocess.check_output([*_PIP, "config", "list"], text=True))
     environment = build_uv_environment(settings) | os.environ
-    uv_install = [str(_UV), "pip", "install", "--quiet", "--python", sys.executable, *_CONSTRAINTS]
-    uv_install += build_uv_options(settings)
+    uv_install = [str(_UV), "pip", *install, "--python", python, *build_uv_options(settings)]
     if needs_torch and os.environ.get("UV_TORCH_BACKEND"):
         # Any build satisfies the pinned version, so uv would keep the one that is there.
         uv_install += ["--reinstall-package", "torch"]
@@ -87,7 +88,7 @@ def install_packages(arguments: Sequence[str], *, needs_torch: bool) -> None:
             _report("cannot get it from PyTorch's index, so the build comes from pip's sources")
     if subprocess.run([*uv_install, *arguments], env=environment, check=False).returncode:
         _report("uv has failed; trying pip, which is slower, but knows all of its own settings")
-        subprocess.run([*pip_install, *arguments], check=True)
+        subprocess.run([*_PIP, "--python", python, *install, *arguments], check=True)
 
 
 def _report(message: str) -> None:
@@ -95,9 +96,11 @@ def _report(message: str) -> None:
 
 
 if __name__ == "__main__":
+    parser = argparse.ArgumentParser(allow_abbrev=False)
+    parser.add_argument("--torch", action="store_true")
+    parser.add_argument("--python", default=sys.executable)
+    options, pip_arguments = parser.parse_known_args()
     try:
-        install_packages(
-            [each for each in sys.argv[1:] if each != "--torch"], needs_torch="--torch" in sys.argv
-        )
+        install_packages(pip_arguments, needs_torch=options.torch, python=options.python)
     except subprocess.CalledProcessError as error:
         sys.exit(error.returncode)
