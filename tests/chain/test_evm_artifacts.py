@@ -1,36 +1,15 @@
-"""The committed artifacts are what the sources compile to, and load as promised."""
+"""The committed artifacts load and link. `test_forge` compares them with the sources."""
 
 import re
-import subprocess
-from pathlib import Path
 from typing import get_args
 
 import pytest
 
 from contracts.protocol import abi
-from tests.support.paths import REPOSITORY
 
-PROJECT = REPOSITORY / "contracts/evm"
-ARTIFACTS = PROJECT / "artifacts"
 LIBRARY = "0x" + "ab" * 20
 RUNTIME_LIMIT_BYTES = 24_576
 """EIP-170; creation code, which is measured here, is a little longer than what it deploys."""
-
-
-def test_committed_artifacts_are_what_the_sources_compile_to(tmp_path: Path) -> None:
-    done = subprocess.run(
-        ["node", "script/artifacts.mjs", "--out", str(tmp_path)],
-        cwd=PROJECT,
-        capture_output=True,
-        text=True,
-        timeout=800,
-        check=False,
-    )
-    assert done.returncode == 0, done.stderr
-    compiled = {file.name: file.read_bytes() for file in tmp_path.iterdir()}
-    committed = {file.name: file.read_bytes() for file in ARTIFACTS.glob("*.json")}
-    stale = sorted(name for name in compiled | committed if compiled.get(name) != committed.get(name))
-    assert stale == [], "run `npm run artifacts` in contracts/evm and commit what it writes"
 
 
 @pytest.mark.parametrize("name", get_args(abi.ContractName))
