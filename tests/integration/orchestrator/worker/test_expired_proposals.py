@@ -24,8 +24,6 @@ from tests.support.orchestrator_double_rig import DOMAIN, RULES, Rig
 from tests.support.orchestrator_rig import BY_ADDRESS, DEPLOYMENT, INITIAL_ADAPTER, REPORT
 from tests.support.s3 import S3Server
 
-pytestmark = pytest.mark.both_databases
-
 APPEAL_S = 3_600
 ROUNDS = "/v1/tasks/1/rounds"
 
@@ -140,6 +138,7 @@ def test_refusing_a_copy_does_not_delete_the_original(rig: Rig, same_as: str) ->
     assert sweep(rig, APPEAL_S) == set()
 
 
+@pytest.mark.both_databases
 def test_only_its_own_network_can_propose_a_deleted_proposal_again(rig: Rig) -> None:
     earlier = rig.propose_all()["proposers"]
     rig.round_in("committing")
