@@ -45,7 +45,7 @@ from tests.bench._hub import process, wait_until_ready
 from tests.bench._rows import Row
 from tests.bench._size import TINY
 from tests.chain.anvil import Anvil, running_anvil
-from tests.chain.world import COUNCIL_KEYS, MEMBERS, THRESHOLD
+from tests.chain.consortium import COUNCIL_KEYS, MEMBERS, THRESHOLD
 from tests.support.orchestrator_rig import INITIAL_ADAPTER, REPORT, Network, adapter, build_terms, task_spec
 
 NODES, TASKS, ROUNDS, PROPOSERS, VOTERS = (4, 2, 2, 2, 3) if TINY else (200, 2, 20, 16, 64)

@@ -21,31 +21,21 @@ from collegium.verify.cli import app as verify
 from contracts.digests import ZERO_DIGEST, file_digest, sha256_digest
 from contracts.protocol.invite import Invite
 from contracts.protocol.messages import Enrolment
-from contracts.protocol.signatures import derive_address
 from contracts.task import TaskSpec
 from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.audit.self_check import AuditSelfCheck
-from orchestrator.chain.ports import BookRound
 from orchestrator.dashboard.translator import get_translator
 from orchestrator.identity.users import UserService
 from tests.browser.actions import download_file, expect_text, fill, follow, press, sign_and_submit
 from tests.browser.chromium import Tabs, served, violations
 from tests.chain.anvil import running_anvil
+from tests.chain.consortium import COUNCIL_KEYS, MEMBERS, ChainConsortium, write_key
 from tests.chain.hub_on_anvil import Hub
-from tests.chain.world import (
-    COUNCIL_KEYS,
-    INITIAL_ADAPTER,
-    MEMBERS,
-    Script,
-    ScriptedNode,
-    World,
-    make_spec,
-    write_key,
-)
+from tests.chain.scripted_nodes import INITIAL_ADAPTER, ArtifactFolder, RoundScript, ScriptedNode, build_spec
 from tests.support.dashboard_scenario import message
 from tests.support.task_specs import changed
 
-NEWCOMER = ScriptedNode(derive_address("0x" + "09" * 32), "0x" + "09" * 32, 4)
+NEWCOMER = ScriptedNode("newcomer", 4, account_key="0x" + "09" * 32, key="0x" + "09" * 32)
 
 
 @dataclass
@@ -58,15 +48,15 @@ class Consortium:
     tabs: Tabs
 
     @property
-    def world(self) -> World:
-        return self.hub.world
+    def scripted(self) -> ChainConsortium:
+        return self.hub.consortium
 
     def catch_up(self) -> None:
-        """Flush the outbox and index the chain. Rounds are played by `World`, not by the hub."""
+        """Flush the outbox and index the chain. Scripted nodes play the rounds, not the hub."""
         for _ in range(2):
             self.hub.worker.outbox.run_once()
-            self.world.anvil.mine()
-            self.hub.clock.unix_s = self.world.reader.head().timestamp_unix_s
+            self.scripted.anvil.mine()
+            self.hub.clock.unix_s = self.scripted.reader.head().timestamp_unix_s
             self.hub.worker.indexer.run_once()
 
     def with_passkey(self, link: str) -> Page:
@@ -103,17 +93,19 @@ class Consortium:
 def consortium(browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consortium]:
     folder, port, tabs = tmp_path_factory.mktemp("jobs"), reserve_port(), Tabs(browser)
     with running_anvil(folder / "anvil.log") as anvil:
-        world = World.build(anvil, folder, groups=(1, 2, 3), collateral=1000 * 10**18)
-        hub = Hub(world, folder, f"http://localhost:{port}")
-        world.artifacts = folder / "stored"
-        world.artifacts.mkdir(exist_ok=True)
-        (folder / "deployment.json").write_bytes(world.deployment.to_json())
+        scripted = ChainConsortium.deploy(anvil, folder, collateral=1000 * 10**18)
+        hub = Hub(scripted, folder, f"http://localhost:{port}")
+        scripted.artifacts = ArtifactFolder(folder / "stored")
+        scripted.artifacts.store(INITIAL_ADAPTER)
+        (folder / "deployment.json").write_bytes(scripted.deployment.to_json())
         template = changed(
-            make_spec(world.store(INITIAL_ADAPTER), "template"),
+            build_spec("template"),
             data={"kind": "choices", "labels": ["skin", "eyes"], "max_tokens": 8},
             example={"text": "A rash.", "completion": "skin"},
         )
-        assert hub.request("PUT", f"/v1/task-templates/{world.store(template.canonical_bytes())}").is_success
+        assert hub.request(
+            "PUT", f"/v1/task-templates/{scripted.artifacts.store(template.canonical_bytes())}"
+        ).is_success
         with served(hub.app, port):
             yield Consortium(hub, f"http://localhost:{port}", folder, tabs)
             tabs.close()
@@ -186,7 +178,7 @@ def test_an_admin_invites_a_network_checks_its_keys_and_has_it_admitted(
     consortium.council_signs(admin)
     follow(admin, "Networks")
     expect_text(admin, message("summary-networks", n=4))
-    consortium.world.nodes[NEWCOMER.address] = NEWCOMER
+    consortium.scripted.nodes[NEWCOMER.address] = NEWCOMER
 
 
 def test_an_admin_drafts_a_task(consortium: Consortium, admin: Page) -> None:
@@ -205,9 +197,9 @@ def test_an_admin_drafts_a_task(consortium: Consortium, admin: Page) -> None:
     consortium.council_signs(admin)
     follow(admin, "View task")
     expect_text(admin, message("summary-task-waiting", n=3))
-    terms = consortium.world.views.task(1).terms
-    spec = consortium.world.specs[1] = TaskSpec.parse(
-        consortium.world.artifact_path(terms.spec_digest).read_bytes()
+    terms = consortium.scripted.views.task(1).terms
+    spec = consortium.scripted.specs[1] = TaskSpec.parse(
+        consortium.scripted.artifacts.path(terms.spec_digest).read_bytes()
     )
     assert (spec.name, spec.data.kind, terms.rounds, terms.has_money) == ("wards", "choices", 5, True)
 
@@ -221,18 +213,17 @@ def test_an_operator_refuses_with_a_reason_and_then_approves(
     press(operator, "Decline")
     follow(admin, "Tasks", "wards")
     expect_text(admin, "Our board has not met yet.")
-    consortium.world.payer.fund(1, 5000 * 10**18)
-    for node in consortium.world.nodes.values():
-        consortium.world.approve(1, node)
-        consortium.world.payer.deposit(1, node.address)
+    consortium.scripted.fund(1, 5000 * 10**18)
+    for node in consortium.scripted.nodes:
+        consortium.scripted.approve(1, node)
+        consortium.scripted.deposit(1, node)
     consortium.catch_up()
     expect_text(operator, message("summary-approval-approved"))
 
 
 def test_an_admin_watches_and_sees_why_an_update_was_refused(consortium: Consortium, admin: Page) -> None:
-    harmful = {(voter, NEWCOMER.address): -900_000 for voter in consortium.world.nodes}
-    for script in (Script(), Script(scores=harmful)):
-        consortium.world.play_round(1, script)
+    for script in (RoundScript(), RoundScript(harmful=[NEWCOMER.address])):
+        consortium.scripted.play_round(1, script)
         consortium.catch_up()
     follow(admin, "Round 2")
     expect_text(
@@ -240,7 +231,7 @@ def test_an_admin_watches_and_sees_why_an_update_was_refused(consortium: Consort
         message(
             "standing-reason-refused",
             effect="−0.900",
-            limit=get_translator("en").nats(-consortium.world.views.task(1).terms.tolerance_micronats),
+            limit=get_translator("en").nats(-consortium.scripted.views.task(1).terms.tolerance_micronats),
         ),
     )
 
@@ -248,9 +239,9 @@ def test_an_admin_watches_and_sees_why_an_update_was_refused(consortium: Consort
 def test_a_fault_is_explained_and_its_fine_waived(
     consortium: Consortium, admin: Page, operator: Page
 ) -> None:
-    consortium.world.play_round(1, Script(hiding_voters=frozenset([NEWCOMER.address])))
+    consortium.scripted.play_round(1, RoundScript(hiding_voters=[NEWCOMER.address]))
     for _ in range(3):
-        consortium.world.send(BookRound(1))
+        consortium.scripted.send("Treasury", "book", 1)
     consortium.catch_up()
     follow(operator, "Overview", "Explain fault", "Explain fault")
     operator.get_by_label("Reason").fill("A power cut.")
@@ -275,7 +266,7 @@ def test_an_operator_sees_its_sites_their_egress_and_its_points(
         "sites": [{"name": "North", "shares_summary": True}, {"name": "South", "problem": "model_missing"}]
     }
     sent = {"kind": "update", "count": 3, "size_bytes": 600, "last_unix_s": int(time.time()), "with_noise": 0}
-    summary = {"spec_digest": consortium.world.specs[1].digest, "totals": [sent], "privacy": None}
+    summary = {"spec_digest": consortium.scripted.specs[1].digest, "totals": [sent], "privacy": None}
     assert consortium.hub.request("PUT", sites, status, "operator").is_success
     assert consortium.hub.request(
         "PUT", f"{sites}/North/egress", {"tasks": [summary], "budget": None}, "operator"
@@ -294,14 +285,14 @@ def test_an_operator_sees_its_sites_their_egress_and_its_points(
 def test_an_admin_exports_a_model_and_prints_the_report(consortium: Consortium, admin: Page) -> None:
     follow(admin, "Models", "wards, round 2")
     adapter = download_file(admin, re.compile("^Weights"), consortium.folder)
-    assert file_digest(adapter) == consortium.world.views.round(1, 2).aggregate_digest
+    assert file_digest(adapter) == consortium.scripted.views.round(1, 2).aggregate_digest
     follow(admin, "wards", "Record of processing activities")
     expect_text(admin, "Suggests a ward for a referral.")
     assert admin.pdf().startswith(b"%PDF")
 
 
 def test_after_a_withdrawal_a_task_goes_on_from_the_model_before(consortium: Consortium, admin: Page) -> None:
-    first = next(iter(consortium.world.nodes))
+    first = next(iter(consortium.scripted.nodes))
     token = consortium.hub.request(
         "POST", "/v1/tokens", {"name": "n", "role": "operator", "node": first}
     ).json()["secret"]
@@ -318,8 +309,8 @@ def test_after_a_withdrawal_a_task_goes_on_from_the_model_before(consortium: Con
     press(admin, "Submit to council")
     consortium.council_signs(admin)
     assert (
-        consortium.world.views.task(2).terms.initial_adapter_digest
-        == consortium.world.views.round(1, 1).aggregate_digest
+        consortium.scripted.views.task(2).terms.initial_adapter_digest
+        == consortium.scripted.views.round(1, 1).aggregate_digest
     )
     follow(admin, "Overview", "Review withdrawal", "Record remedy")
     admin.get_by_label("Follow-up task").select_option("2")
@@ -332,7 +323,7 @@ def test_an_admin_has_a_task_paused(consortium: Consortium, admin: Page) -> None
     follow(admin, "Tasks", "wards", "Pause")
     press(admin, "Draft action")
     consortium.council_signs(admin)
-    assert consortium.world.views.task(1).is_paused
+    assert consortium.scripted.views.task(1).is_paused
 
 
 def test_an_auditor_searches_the_log_and_checks_the_evidence_without_the_hub(
@@ -346,7 +337,7 @@ def test_an_auditor_searches_the_log_and_checks_the_evidence_without_the_hub(
     page.get_by_label("Result").select_option("refused")
     press(page, "Search")
     expect(page.locator("tbody tr")).to_have_text([re.compile("Ada .passkey.*wrong check number", re.DOTALL)])
-    chain = ("--rpc-url", consortium.world.anvil.rpc_url, *consortium.deployment)
+    chain = ("--rpc-url", consortium.scripted.anvil.rpc_url, *consortium.deployment)
     log = download_file(page, "Export log", consortium.folder)
     checked = CliRunner().invoke(collegium, ["audit", "verify", str(log), *chain, "--json"])
     assert json.loads(checked.stdout)["data"]["rows"] > 20

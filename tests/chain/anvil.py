@@ -16,11 +16,14 @@ from tests.support.paths import REPOSITORY
 
 ANVIL = REPOSITORY / "contracts" / "evm" / "node_modules" / ".bin" / "anvil"
 START_TIMEOUT_S = 30.0
+RPC_TIMEOUT_S = 30.0
 RICH_KEYS = (
     "0xac0974bec39a17e36ba4a6b4d238ff944bacb478cbed5efcae784d7bf4f2ff80",
     "0x59c6995e998f97a5a0044966f0945389dc9e86dae88c7a8412f4603b6b78690d",
 )
 """Private keys of Anvil's first two prefunded development accounts."""
+# Shared, because a history takes thousands of calls. They are plain HTTP, so it needs no CAs.
+_CLIENT = httpx.Client(timeout=RPC_TIMEOUT_S, verify=False, trust_env=False)
 
 
 @dataclass(frozen=True)
@@ -33,10 +36,28 @@ class Anvil:
     def rpc(self, method: str, *parameters: object) -> Any:
         """Make a JSON-RPC call and return its result."""
         body = {"jsonrpc": "2.0", "id": 1, "method": method, "params": list(parameters)}
-        # The URL is plain HTTP, and loading CA certificates would take longer than the call.
-        response = httpx.post(self.rpc_url, json=body, timeout=10, verify=False).json()
+        response = _CLIENT.post(self.rpc_url, json=body).json()
         assert "error" not in response, response
         return response["result"]
+
+    def head(self) -> int:
+        """Return the latest block number."""
+        return int(self.rpc("eth_blockNumber"), 16)
+
+    def call(self, address: str, data: bytes, block: str = "latest") -> bytes:
+        """Return the result of an ``eth_call``."""
+        return bytes.fromhex(self.rpc("eth_call", {"to": address, "data": "0x" + data.hex()}, block)[2:])
+
+    def wait_for_success(self, transaction_hash: str) -> Any:
+        """Wait until a transaction is mined, and return its receipt. It must not revert."""
+        give_up_s = time.monotonic() + RPC_TIMEOUT_S
+        while (receipt := self.rpc("eth_getTransactionReceipt", transaction_hash)) is None:
+            assert time.monotonic() < give_up_s, "the transaction is not mined"
+            time.sleep(0.002)
+        assert receipt["status"] == "0x1", (
+            f"a transaction of {receipt['from']} to {receipt['to']} was refused"
+        )
+        return receipt
 
     def mine(self, blocks: int = 1) -> None:
         """Mine blocks."""

@@ -3,8 +3,6 @@
 from dataclasses import dataclass
 from pathlib import Path
 
-from eth_utils.crypto import keccak
-
 from contracts.digests import sha256_digest
 from contracts.protocol.governance_actions import (
     Admit,
@@ -17,20 +15,23 @@ from contracts.protocol.governance_actions import (
     VoidRound,
     Waive,
 )
-from contracts.protocol.messages import OwnerChange, PayeeChange
+from contracts.protocol.messages import ZERO_ADDRESS, OwnerChange, PayeeChange
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Fault, Standing
 from contracts.protocol.signatures import derive_address
 from contracts.protocol.terms import MAX_IDLE_S
 from tests.chain.anvil import Anvil
-from tests.chain.driver import APPEAL_S, FUNDER, PHASE_S, TOKEN, ChainDriver, RoundScript
+from tests.chain.consortium import APPEAL_S, OUTSIDER, OUTSIDER_KEY, PHASE_S, TOKEN, ChainConsortium
+from tests.chain.scripted_nodes import RoundScript, derive_key
+
+GROUPS = (1, 2, 3, 4, 5, 5, 6)
 
 
 @dataclass(frozen=True)
 class ChainHistory:
     """Two played tasks, and the first task's round numbers by outcome."""
 
-    driver: ChainDriver
+    consortium: ChainConsortium
     task: int
     """The task with a treasury."""
     other_task: int
@@ -48,115 +49,121 @@ class ChainHistory:
     """Final without waiting for one vote. The task was cancelled while it was open."""
 
 
-def build_history(anvil: Anvil, artifacts: Path) -> ChainHistory:
+def build_history(anvil: Anvil, folder: Path) -> ChainHistory:
     """Deploy the contracts and play the history."""
-    driver = ChainDriver(anvil, artifacts, (1, 2, 3, 4, 5, 5, 6), collateral=100 * TOKEN)
-    task = driver.create_task(rounds=7, gate=driver.deployment.treasury)
-    other_task = driver.create_task(rounds=1)
-    driver.send("Treasury", "fund", task, 9_000 * TOKEN)
-    driver.send("Treasury", "fund", task, 1_000 * TOKEN, sender=FUNDER)
-    *paying, late = driver.nodes
-    everybody = frozenset(driver.nodes)
+    consortium = ChainConsortium.deploy(anvil, folder, groups=GROUPS, collateral=100 * TOKEN)
+    *paying, late = everybody = consortium.addresses
+    task = consortium.create_task(rounds=7, is_approved=False)
+    for node in everybody:
+        consortium.approve(task, node)
+    other_task = consortium.create_task(rounds=1, gate=ZERO_ADDRESS)
+    consortium.fund(task, 9_000 * TOKEN)
+    anvil.give_gas(OUTSIDER)
+    consortium.send_to_token("transfer", OUTSIDER, 1_000 * TOKEN)
+    consortium.fund(task, 1_000 * TOKEN, OUTSIDER_KEY)
     for node in paying:
-        driver.send("Treasury", "deposit", task, node)
+        consortium.deposit(task, node)
 
-    final = driver.play(task, driver.open_round(task), RoundScript())
-    faulty = _faulty_round(driver, task)
-    driver.send("Treasury", "deposit", task, late)
-    driver.execute_action(VoidRound(task=task, round=faulty))
-    refused = driver.play(task, driver.open_round(task), RoundScript(harmful=everybody))
-    _book(driver, task)
-    fined = next(each.node for each in driver.view(task, faulty).results if each.fault is Fault.BROKEN)
-    driver.execute_action(Waive(task=task, round=faulty, node=fined))
+    final = consortium.play_round(task)
+    faulty = _faulty_round(consortium, task)
+    consortium.deposit(task, late)
+    consortium.execute_action(VoidRound(task=task, round=faulty))
+    refused = consortium.play_round(task, RoundScript(harmful=everybody))
+    _book(consortium, task)
+    fined = next(
+        each.node for each in consortium.views.round(task, faulty).results if each.fault is Fault.BROKEN
+    )
+    consortium.execute_action(Waive(task=task, round=faulty, node=fined))
 
     # Nodes and members come and go.
-    revoking, dismissed, rotating = driver.nodes[:3]
-    driver.revoke(task, revoking)
-    driver.send("Treasury", "withdraw", task, revoking)
-    driver.execute_action(Dismiss(node=dismissed))
-    driver.rotate(rotating)
-    _replace_member(driver)
-    aborted = driver.play(task, driver.open_round(task), RoundScript(silent_voters=everybody))
-    driver.execute_action(
-        Admit(node=dismissed, signer=derive_address(driver.signing_keys[dismissed]), group=2)
-    )
+    revoking, dismissed, rotating = consortium.addresses[:3]
+    consortium.revoke(task, revoking)
+    consortium.send("Treasury", "withdraw", task, revoking)
+    consortium.execute_action(Dismiss(node=dismissed))
+    consortium.rotate(rotating)
+    _replace_member(consortium)
+    aborted = consortium.play_round(task, RoundScript(silent_voters=everybody))
+    consortium.execute_action(Admit(node=dismissed, signer=consortium.nodes[dismissed].signer, group=2))
 
-    paused = driver.play(task, driver.open_round(task), RoundScript(), until=Phase.REVEALING)
-    assert dismissed not in driver.view(task, paused).seats, "it has to wait out the notice"
-    driver.submit_phase(task, paused, RoundScript(hiding_voters=frozenset({rotating})))
-    driver.execute_action(Pause(task=task))
-    driver.execute_action(Unpause(task=task))
-    _lose_a_seed(driver, other_task)
-    driver.execute_action(Unpause(task=other_task))
-    _abort_four_times(driver, other_task)
+    paused = consortium.play_round(task, until=Phase.REVEALING)
+    assert dismissed not in consortium.views.round(task, paused).seats, "it has to wait out the notice"
+    consortium.submit_phase(task, RoundScript(hiding_voters=[rotating]))
+    consortium.execute_action(Pause(task=task))
+    consortium.execute_action(Unpause(task=task))
+    _lose_a_seed(consortium, other_task)
+    consortium.execute_action(Unpause(task=other_task))
+    _abort_four_times(consortium, other_task)
 
-    last = driver.play(task, driver.open_round(task), RoundScript(), until=Phase.COMMITTING)
-    assert dismissed in driver.view(task, last).seats
-    driver.execute_action(Cancel(task=task))
-    absent = frozenset(driver.view(task, last).voters[:1])
-    driver.play(task, last, RoundScript(silent_voters=absent, ended_early=frozenset({Phase.COMMITTING})))
-    _book(driver, task)
-    driver.execute_action(Unpause(task=other_task))
-    driver.submit_phase(other_task, driver.open_round(other_task), RoundScript())
-    driver.execute_action(NameHelper(helper=FUNDER))
-    driver.rpc("evm_increaseTime", MAX_IDLE_S + APPEAL_S)
-    driver.send("Tasks", "expire", other_task)
-    driver.send_as_owner("changeOwner", OwnerChange, 5, owner=driver.nodes[5])
-    driver.send_as_owner("changePayee", PayeeChange, 5, payee=FUNDER)
-    driver.send("Treasury", "claim", task, 5)
-    driver.send("Treasury", "refund", task, FUNDER)
-    return ChainHistory(driver, task, other_task, final, faulty, refused, aborted, paused, last)
+    last = consortium.play_round(task, until=Phase.COMMITTING)
+    assert dismissed in consortium.views.round(task, last).seats
+    consortium.execute_action(Cancel(task=task))
+    absent = consortium.views.round(task, last).voters[:1]
+    consortium.play_round(task, RoundScript(silent_voters=absent, ended_early=[Phase.COMMITTING]))
+    _book(consortium, task)
+    consortium.execute_action(Unpause(task=other_task))
+    consortium.open_round(other_task)
+    consortium.submit_phase(other_task)
+    consortium.execute_action(NameHelper(helper=OUTSIDER))
+    consortium.anvil.rpc("evm_increaseTime", MAX_IDLE_S + APPEAL_S)
+    consortium.send("Tasks", "expire", other_task)
+    consortium.send_as_owner("changeOwner", OwnerChange, 5, owner=consortium.addresses[5])
+    consortium.send_as_owner("changePayee", PayeeChange, 5, payee=OUTSIDER)
+    consortium.send("Treasury", "claim", task, 5)
+    consortium.send("Treasury", "refund", task, OUTSIDER)
+    return ChainHistory(consortium, task, other_task, final, faulty, refused, aborted, paused, last)
 
 
-def _faulty_round(driver: ChainDriver, task: int) -> int:
-    number = driver.open_round(task)
-    unopened, broken, hiding, dissenting, _ = driver.view(task, number).proposers
+def _faulty_round(consortium: ChainConsortium, task: int) -> int:
+    number = consortium.open_round(task)
+    unopened, broken, hiding, dissenting, _ = consortium.views.round(task, number).proposers
     script = RoundScript(
-        unopened=frozenset({unopened}),
-        broken=frozenset({broken}),
-        hiding_voters=frozenset({hiding}),
+        unopened=[unopened],
+        broken=[broken],
+        hiding_voters=[hiding],
         attested={dissenting: sha256_digest(b"another aggregate")},
     )
-    standings = {each.standing for each in driver.view(task, driver.play(task, number, script)).proposals}
+    standings = {
+        each.standing for each in consortium.views.round(task, consortium.play_round(task, script)).proposals
+    }
     assert standings == {Standing.ACCEPTED, Standing.BROKEN}
-    assert [each.node for each in driver.view(task, number).results if each.points < 0] == [broken]
+    assert [each.node for each in consortium.views.round(task, number).results if each.points < 0] == [broken]
     return number
 
 
-def _book(driver: ChainDriver, task: int) -> None:
+def _book(consortium: ChainConsortium, task: int) -> None:
     for _ in range(
-        driver.views.read(int, "Treasury", "roundsBooked", task), driver.views.task(task).rounds_closed
+        consortium.views.read(int, "Treasury", "roundsBooked", task),
+        consortium.views.task(task).rounds_closed,
     ):
-        driver.send("Treasury", "book", task)
+        consortium.send("Treasury", "book", task)
 
 
-def _replace_member(driver: ChainDriver) -> None:
-    key = keccak(text="a later member")
-    driver.execute_action(SetMember(member=derive_address(key), is_member=True, threshold=3))
-    leaving = next(iter(driver.council))
-    driver.council[derive_address(key)] = key
-    driver.execute_action(SetMember(member=leaving, is_member=False, threshold=2))
-    del driver.council[leaving]
+def _replace_member(consortium: ChainConsortium) -> None:
+    key = derive_key("a later member")
+    consortium.execute_action(SetMember(member=derive_address(key), is_member=True, threshold=3))
+    leaving = next(iter(consortium.council))
+    consortium.council[derive_address(key)] = key
+    consortium.execute_action(SetMember(member=leaving, is_member=False, threshold=2))
+    del consortium.council[leaving]
 
 
-def _lose_a_seed(driver: ChainDriver, task: int) -> None:
-    driver.request_round(task)
-    driver.rpc("anvil_mine", hex(257))
-    driver.rounds("advance", task)
-    assert driver.views.task(task).is_paused
+def _lose_a_seed(consortium: ChainConsortium, task: int) -> None:
+    consortium.request_round(task)
+    consortium.anvil.mine(257)
+    consortium.advance(task)
+    assert consortium.views.task(task).is_paused
 
 
-def _abort_four_times(driver: ChainDriver, task: int) -> None:
+def _abort_four_times(consortium: ChainConsortium, task: int) -> None:
     """Nobody proposes, after a late draw; one proposes; nobody opens; too few attest."""
-    everybody = frozenset(driver.nodes)
-    late = driver.request_round(task)
-    driver.rpc("evm_increaseTime", PHASE_S + 1)
-    driver.rpc("evm_mine")
-    driver.rounds("advance", task)
-    driver.play(task, late, RoundScript(silent_proposers=everybody))
-    number = driver.open_round(task)
-    driver.play(
-        task, number, RoundScript(silent_proposers=frozenset(driver.view(task, number).proposers[1:]))
+    everybody = consortium.nodes
+    consortium.request_round(task)
+    consortium.anvil.pass_time(PHASE_S + 1)
+    consortium.advance(task)
+    consortium.play_round(task, RoundScript(silent_proposers=everybody))
+    number = consortium.open_round(task)
+    consortium.play_round(
+        task, RoundScript(silent_proposers=consortium.views.round(task, number).proposers[1:])
     )
     for script in (RoundScript(unopened=everybody), RoundScript(silent_attesters=everybody)):
-        driver.play(task, driver.open_round(task), script)
+        consortium.play_round(task, script)

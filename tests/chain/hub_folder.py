@@ -13,7 +13,7 @@ from contracts.protocol.signatures import derive_address, new_private_key
 from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.settings import Settings, build_settings
 from tests.chain.anvil import Anvil
-from tests.chain.world import MEMBERS, write_key
+from tests.chain.consortium import MEMBERS, write_key
 
 COUNCIL = (*(f"--member={member}" for member in MEMBERS), "--threshold=2")
 

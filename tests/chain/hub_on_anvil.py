@@ -22,22 +22,25 @@ from orchestrator.worker.indexer import Indexer
 from orchestrator.worker.loop import Worker
 from orchestrator.worker.metrics import WorkerMetrics
 from orchestrator.worker.reconciler.service import Reconciler
-from tests.chain.world import World, wait_until
+from tests.chain.consortium import ChainConsortium
 from tests.support.databases import new_database, open_test_database
 from tests.support.orchestrator_double_rig import NO_LIMITS, ClockDouble
+from tests.support.waiting import until
 
 
 class Hub:
     """An in-process hub whose worker runs only when the test steps it."""
 
-    def __init__(self, world: World, folder: Path, public_url: str = AppOptions.public_url) -> None:
-        self.world, reader, deployment = world, world.reader, world.deployment
+    def __init__(
+        self, consortium: ChainConsortium, folder: Path, public_url: str = AppOptions.public_url
+    ) -> None:
+        self.consortium, reader, deployment = consortium, consortium.reader, consortium.deployment
         self.clock = clock = ClockDouble(reader.head().timestamp_unix_s)
         self.database = database = open_test_database(new_database(folder))
         store = FolderArtifactStore(folder / "stored", 1 << 16)
-        signers = RpcContractSigners([world.anvil.rpc_url], deployment)
+        signers = RpcContractSigners([consortium.anvil.rpc_url], deployment)
         options, rules = (
-            AppOptions(public_url, NO_LIMITS, rpc_urls=(world.anvil.rpc_url,)),
+            AppOptions(public_url, NO_LIMITS, rpc_urls=(consortium.anvil.rpc_url,)),
             OutboxRules(confirmations=50),
         )
         self.app = create_app(database, store, deployment, clock, options, signers)
@@ -48,7 +51,7 @@ class Hub:
             reconciler=Reconciler(
                 database, reader, clock, starts_coordinators=False, treasury=deployment.treasury
             ),
-            outbox=OutboxProcessor(database, world.lane, reader, clock, rules),
+            outbox=OutboxProcessor(database, consortium.lane, reader, clock, rules),
             anchoring=AuditAnchoring(database, clock, epoch_s=1 << 40, epoch_rows=1 << 20),
             coordinators=None,
             poll_s=0.01,
@@ -76,7 +79,7 @@ class Hub:
     def step(self) -> None:
         """Advance the clock by ten seconds, mine a block, and run one worker iteration."""
         self.clock.unix_s += 10
-        self.world.anvil.mine()
+        self.consortium.anvil.mine()
         self.worker.run_once()
 
     def until(self, file: GovernanceActionFile, status: str) -> GovernanceActionResponse:
@@ -86,15 +89,15 @@ class Hub:
             self.step()
             return self.get_action(file).status == status
 
-        wait_until(has_it, f"the action to be {status}")
+        until(has_it)
         return self.get_action(file)
 
 
 @contextmanager
-def hub_on(world: World, folder: Path) -> Iterator[Hub]:
+def hub_on(consortium: ChainConsortium, folder: Path) -> Iterator[Hub]:
     """Yield a new hub, and roll the chain back afterwards."""
-    with world.anvil.rolled_back():
-        hub = Hub(world, folder)
+    with consortium.anvil.rolled_back(), consortium.restored():
+        hub = Hub(consortium, folder)
         with hub.client:
             yield hub
         hub.database.close()

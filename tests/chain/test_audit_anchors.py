@@ -12,7 +12,6 @@ from typer.testing import CliRunner
 
 from collegium.cli.main import app
 from collegium.common.chain.errors import ChainError
-from collegium.common.chain.safe_web3 import Account
 from collegium.common.web.audit_context import ANONYMOUS, NO_ROLE
 from collegium.verify.anchors import read_anchors
 from contracts.api.ledger import IntentStatus
@@ -24,12 +23,13 @@ from orchestrator.chain.outbox.service import OutboxProcessor
 from orchestrator.chain.ports import AnchorEpoch, ContractRevertError, OutboxRules
 from orchestrator.cli import audit as commands
 from orchestrator.database import SqlDatabase
-from tests.chain.anvil import RICH_KEYS, Anvil
-from tests.chain.world import World, wait_until
+from tests.chain.anvil import Anvil
+from tests.chain.consortium import PAYER, PAYER_KEY, RELAYER, ChainConsortium
 from tests.support.databases import new_database, open_test_database
+from tests.support.lanes import send_call
 from tests.support.orchestrator_double_rig import ClockDouble
+from tests.support.waiting import until
 
-RELAYER = str(Account.from_key(RICH_KEYS[1]).address)
 ENTRY = AuditEntry(
     time_unix_s=1_000, principal="a", role="admin", operation="o", outcome="done", correlation_id="c"
 )
@@ -40,8 +40,8 @@ runner = CliRunner()
 class Log:
     """A hub's log in a database, and the worker that anchors it on a chain."""
 
-    def __init__(self, world: World, folder: Path) -> None:
-        self.world = world
+    def __init__(self, consortium: ChainConsortium, folder: Path) -> None:
+        self.consortium = consortium
         self.folder = folder
         self.url = new_database(folder)
         self.database: SqlDatabase = open_test_database(self.url)
@@ -49,12 +49,16 @@ class Log:
         self.anchoring = AuditAnchoring(self.database, self.clock, epoch_s=600, epoch_rows=5)
         self.outbox = self.new_outbox()
         self.deployment_file = folder / "deployment.json"
-        self.deployment_file.write_bytes(world.deployment.to_json())
+        self.deployment_file.write_bytes(consortium.deployment.to_json())
 
     def new_outbox(self) -> OutboxProcessor:
         """Return the outbox processor of a newly started worker."""
         return OutboxProcessor(
-            self.database, self.world.lane, self.world.reader, self.clock, OutboxRules(confirmations=1)
+            self.database,
+            self.consortium.lane,
+            self.consortium.reader,
+            self.clock,
+            OutboxRules(confirmations=1),
         )
 
     def write(self, count: int, entry: AuditEntry = ENTRY) -> None:
@@ -77,7 +81,7 @@ class Log:
                 assert known is not None
                 return known.is_on_chain
 
-        wait_until(is_mined, "the anchor")
+        until(is_mined)
         return intent.call
 
     def verify(self, *arguments: str) -> tuple[int, str]:
@@ -88,7 +92,7 @@ class Log:
             env={
                 "COLLEGIUM_MODE": "development",
                 "COLLEGIUM_DATABASE_URL": self.url,
-                "COLLEGIUM_RPC_URL": self.world.anvil.rpc_url,
+                "COLLEGIUM_RPC_URL": self.consortium.anvil.rpc_url,
                 "COLLEGIUM_DEPLOYMENT_FILE": str(self.deployment_file),
             },
         )
@@ -102,14 +106,14 @@ class Log:
 
 
 @pytest.fixture(scope="module")
-def world(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> World:
-    return World.build(anvil, tmp_path_factory.mktemp("anchors"), groups=())
+def consortium(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> ChainConsortium:
+    return ChainConsortium.deploy(anvil, tmp_path_factory.mktemp("anchors"), groups=())
 
 
 @pytest.fixture
-def log(world: World, tmp_path: Path) -> Iterator[Log]:
-    log = Log(world, tmp_path)
-    with world.anvil.rolled_back():
+def log(consortium: ChainConsortium, tmp_path: Path) -> Iterator[Log]:
+    log = Log(consortium, tmp_path)
+    with consortium.anvil.rolled_back():
         yield log
     log.database.close()
 
@@ -144,7 +148,7 @@ def test_epoch_closes_on_time_or_when_full_and_never_empty(log: Log) -> None:
     assert call is not None
     assert (call.first, call.last) == (8, 9)
     assert log.anchor() is None
-    found = read_anchors(log.world.anvil.rpc_url, log.world.deployment)
+    found = read_anchors(log.consortium.anvil.rpc_url, log.consortium.deployment)
     assert [(each.sender, each.epoch, each.first, each.last) for each in found] == [
         (RELAYER, 1, 1, 7),
         (RELAYER, 2, 8, 9),
@@ -183,24 +187,24 @@ def test_two_workers_and_a_crash_between_the_steps_anchor_once(log: Log) -> None
 
     def is_mined() -> bool:
         again.run_once()
-        return other.run_once() is None and bool(read_anchors(log.world.anvil.rpc_url, log.world.deployment))
+        return other.run_once() is None and bool(
+            read_anchors(log.consortium.anvil.rpc_url, log.consortium.deployment)
+        )
 
-    wait_until(is_mined, "the anchor")
-    assert len(read_anchors(log.world.anvil.rpc_url, log.world.deployment)) == 1
+    until(is_mined)
+    assert len(read_anchors(log.consortium.anvil.rpc_url, log.consortium.deployment)) == 1
 
 
 def test_contract_rejects_overlapping_or_skipped_epochs(anchored: Log) -> None:
     for call in (AnchorEpoch("0x" + "11" * 32, 1, 5), AnchorEpoch("0x" + "11" * 32, 12, 12)):
         with pytest.raises(ContractRevertError, match="RowsOutOfOrder"):
-            anchored.world.broadcast(call)
+            send_call(anchored.consortium.lane, call)
 
 
 def test_anchors_from_other_senders_are_ignored(anchored: Log) -> None:
-    world = anchored.world
-    outsider = world.payer
-    outsider.send(AnchorEpoch("0x" + "11" * 32, 1, 12))
+    anchored.consortium.send("Anchors", "anchor", "0x" + "11" * 32, 1, 12, key=PAYER_KEY)
     assert anchored.verify()[0] == 0
-    code, output = anchored.verify("--from-database", "--anchored-by", outsider.sender)
+    code, output = anchored.verify("--from-database", "--anchored-by", PAYER)
     assert (code, "rewritten" in output) == (1, True)
 
 
@@ -316,10 +320,10 @@ def _verify_nothing() -> tuple[int, str]:
 
 
 def test_wrong_anchors_contract_is_rejected(anchored: Log) -> None:
-    deployment = anchored.world.deployment
+    deployment = anchored.consortium.deployment
     elsewhere = deployment.model_copy(update={"anchors": deployment.lens})
     with pytest.raises(ChainError, match=f"(?i){deployment.lens} .*Anchors"):
-        read_anchors(anchored.world.anvil.rpc_url, elsewhere)
+        read_anchors(anchored.consortium.anvil.rpc_url, elsewhere)
 
 
 def test_database_older_than_an_anchor_is_detected(anchored: Log) -> None:

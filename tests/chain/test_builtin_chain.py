@@ -43,11 +43,12 @@ from orchestrator.chain.projection.lookups import chain_time_unix_s
 from orchestrator.composition import open_database
 from orchestrator.worker.loop import build_worker
 from tests.chain.anvil import RICH_KEYS, Anvil
+from tests.chain.consortium import COUNCIL_KEYS, MEMBERS, ChainConsortium
 from tests.chain.hub_folder import COUNCIL, HubFolder
-from tests.chain.world import COUNCIL_KEYS, MEMBERS, World, wait_until
 from tests.support.backup_keys import RECIPIENT, write_identity
 from tests.support.orchestrator_double_rig import ClockDouble
 from tests.support.programs import require_program
+from tests.support.waiting import until
 from tier_global.errors import ChainRewrittenError, ChainUnavailableError
 from tier_global.node.config import NodeConfig
 from tier_global.node.factory import connect_chain, resolve_rpc_endpoint
@@ -56,7 +57,7 @@ from tier_global.rounds.chain_view import ChainCheckpoint, JsonRpcChainView
 
 class SelfMining(Anvil):
     def mine(self, blocks: int = 1) -> None:
-        wait_until(lambda: not Rpc(self.rpc_url).head()["transactions"], "an empty block")
+        until(lambda: not Rpc(self.rpc_url).head()["transactions"])
 
 
 @pytest.fixture(scope="module")
@@ -96,7 +97,7 @@ def accepts_connections(address: tuple[str, int]) -> bool:
 def running(command: list[str], address: tuple[str, int]) -> Iterator[psutil.Process]:
     with subprocess.Popen(command) as process:
         try:
-            wait_until(lambda: accepts_connections(address), "the port to open")
+            until(lambda: accepts_connections(address), timeout_s=60)
             yield psutil.Process(process.pid)
         finally:
             process.terminate()
@@ -116,27 +117,30 @@ def test_round_survives_a_kill_and_deadlines_pass_without_blocks(
             rpc.request(
                 "eth_sendRawTransaction", sign_transfer(nonce=nonce, to=derive_address(key), value=10**21)
             )
-        world = World.build(hub.anvil, tmp_path)
-        task = world.create_task()
-        world.play_round(task)
-        world.open_round(task)
+        consortium = ChainConsortium.deploy(hub.anvil, tmp_path)
+        task = consortium.create_task()
+        consortium.play_round(task)
+        consortium.open_round(task)
         head = rpc.head()
         process.kill()
-    wait_until(lambda: not Path(f"/proc/{anvil.pid}/exe").exists(), "Anvil to die")
+    until(lambda: not Path(f"/proc/{anvil.pid}/exe").exists())
     acknowledged = journal.read_bytes()
     journal.write_bytes(acknowledged + b'{"time_unix_s":17')
 
     with ensure_chain_runs(hub.settings):
         assert rpc.headers([int(head["number"], 16)]) == [head]
-        assert world.phase(task, 1) is Phase.FINAL
-        assert verify_task(hub.anvil.rpc_url, world.artifacts, world.deployment, task).wrong is None
-        assert not world.reader.is_due(task)
+        assert consortium.phase(task, 1) is Phase.FINAL
+        assert (
+            verify_task(hub.anvil.rpc_url, consortium.artifacts.folder, consortium.deployment, task).wrong
+            is None
+        )
+        assert not consortium.reader.is_due(task)
         later_unix_s = time.time() + 1_002
         monkeypatch.setattr(time, "time", lambda: later_unix_s)
-        assert world.reader.is_due(task)
+        assert consortium.reader.is_due(task)
         assert journal.read_bytes() == acknowledged
-        world.close_phase(task)
-        assert world.phase(task, 2).closed
+        consortium.close_phase(task)
+        assert consortium.phase(task, 2).closed
 
 
 def test_hub_keeps_time_while_the_chain_is_idle(hub: HubFolder) -> None:

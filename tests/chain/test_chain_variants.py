@@ -26,16 +26,16 @@ from deploy.hub import doctor
 from orchestrator.chain.deploy import deploy
 from tests.chain.anvil import RICH_KEYS, Anvil, running_anvil
 from tests.chain.arbitrum import OFFSET_BLOCKS, arbitrum_proxy
-from tests.chain.driver import FOUNDERS, FUNDER, PHASE_S, RELAYER, ChainDriver, RoundScript
+from tests.chain.consortium import MEMBERS, OUTSIDER, PHASE_S, RELAYER, RELAYER_KEY, ChainConsortium
 from tests.chain.history import ChainHistory
 from tests.chain.hub_folder import COUNCIL, HubFolder
 from tests.chain.provider import InjectedRpcError, tampering_proxy
+from tests.chain.scripted_nodes import create_nodes
 from tests.chain.test_verify import PINNED
 from tests.chain.test_verify_endpoint import OTHER_HASH, code_changed, flip, log_changed
-from tests.chain.world import MEMBERS, World
 
 PAGE = (PROJECT.parents[1] / "docs/how-to/chains.md").read_text()
-OPERATOR_KEY = RICH_KEYS[1]
+OPERATOR_KEY = RELAYER_KEY
 
 
 @pytest.fixture
@@ -48,9 +48,15 @@ def doctor_checks(hub: HubFolder) -> dict[str, dict[str, str]]:
     return {each["name"]: each for each in hub.invoke("hub", "doctor")[1]["data"]["checks"]}
 
 
-def verify(driver: ChainDriver, task: int, *urls: str, deployment: Deployment | None = None) -> Verdict:
+def verify(
+    consortium: ChainConsortium, task: int, *urls: str, deployment: Deployment | None = None
+) -> Verdict:
     return verify_task(
-        urls, FolderArtifactSource(driver.artifacts), deployment or driver.deployment, task, PINNED
+        urls,
+        FolderArtifactSource(consortium.artifacts.folder),
+        deployment or consortium.deployment,
+        task,
+        PINNED,
     )
 
 
@@ -119,7 +125,7 @@ def run_step(name: str, anvil: Anvil, folder: Path, key: str = OPERATOR_KEY, **v
 
 
 @pytest.fixture(scope="module")
-def with_beacon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ChainDriver]:
+def with_beacon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ChainConsortium]:
     """A consortium that ``hub init`` founded with the beacon. Round 1 is final, round 2 got no seed."""
     folder = tmp_path_factory.mktemp("beacon")
     with running_anvil(folder / "anvil.log") as anvil:
@@ -127,28 +133,28 @@ def with_beacon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ChainDrive
         (beacon,) = re.findall(r"Deployed to: (\w+)", output)
         hub = HubFolder(folder / "hub", anvil)
         hub.give_relayer()
-        council = [*(f"--member={derive_address(key)}" for key in FOUNDERS), "--threshold=2"]
         hub.run(
-            "hub", "init", *hub.options(), *council, f"--helper={RELAYER}", f"--randomness={beacon.lower()}"
+            "hub", "init", *hub.options(), *COUNCIL, f"--helper={RELAYER}", f"--randomness={beacon.lower()}"
         )
-        driver = ChainDriver(anvil, folder / "artifacts", deployment=hub.settings.deployment())
-        assert driver.deployment.randomness == beacon
-        task = driver.create_task(rounds=2)
-        seed_block = driver.view(task, driver.request_round(task)).seed_block
+        consortium = ChainConsortium(anvil, folder, hub.settings.deployment())
+        consortium.add_nodes(create_nodes((1, 2, 3)))
+        assert consortium.deployment.randomness == beacon
+        task = consortium.create_task(rounds=2)
+        seed_block = consortium.views.round(task, consortium.request_round(task)).seed_block
         # Longer than a block hash would last.
         anvil.mine(300)
-        assert not driver.views.read(bool, "Rounds", "isDue", task)
+        assert not consortium.views.read(bool, "Rounds", "isDue", task)
         run_step("publish a seed", anvil, folder, BEACON=beacon, SEED_BLOCK=str(seed_block))
-        driver.rounds("advance", task)
-        driver.play(task, 1, RoundScript())
-        driver.request_round(task)
+        consortium.advance(task)
+        consortium.play_round(task)
+        consortium.request_round(task)
         anvil.pass_time(PHASE_S + 1)
-        driver.rounds("advance", task)
-        yield driver
+        consortium.advance(task)
+        yield consortium
 
 
 def test_custom_randomness_verifies_and_is_noted_in_the_verdict(
-    with_beacon: ChainDriver,
+    with_beacon: ChainConsortium,
 ) -> None:
     verdict = verify(with_beacon, 1, with_beacon.anvil.rpc_url)
     assert verdict.ok, verdict.wrong
@@ -157,7 +163,7 @@ def test_custom_randomness_verifies_and_is_noted_in_the_verdict(
     assert with_beacon.deployment.randomness in note
 
 
-def test_custom_randomness_with_changed_code_or_seed_is_detected(with_beacon: ChainDriver) -> None:
+def test_custom_randomness_with_changed_code_or_seed_is_detected(with_beacon: ChainConsortium) -> None:
     deployment, rpc_url = with_beacon.deployment, with_beacon.anvil.rpc_url
     for alter, fact in (
         (code_changed(deployment.randomness, flip(20)), "the code hash of the source of randomness"),
@@ -173,7 +179,7 @@ def test_custom_randomness_with_changed_code_or_seed_is_detected(with_beacon: Ch
     assert (wrong.fact, wrong.suspect) == ("the code of BlockhashRandomness", Suspect.DEPLOYMENT)
 
 
-def test_seed_no_longer_reported_by_custom_source_is_unchecked(with_beacon: ChainDriver) -> None:
+def test_seed_no_longer_reported_by_custom_source_is_unchecked(with_beacon: ChainConsortium) -> None:
     selector = "0x" + calldata("BlockhashRandomness", "seedOf", 0)[:4].hex()
 
     def revert(request: dict[str, Any], result: Any) -> Any:
@@ -187,10 +193,10 @@ def test_seed_no_longer_reported_by_custom_source_is_unchecked(with_beacon: Chai
 
 
 def test_beacon_accepts_one_seed_per_past_block_from_its_operator(
-    with_beacon: ChainDriver, tmp_path: Path
+    with_beacon: ChainConsortium, tmp_path: Path
 ) -> None:
     anvil, beacon = with_beacon.anvil, with_beacon.deployment.randomness
-    published, unpublished = (with_beacon.view(1, number).seed_block for number in (1, 2))
+    published, unpublished = (with_beacon.views.round(1, number).seed_block for number in (1, 2))
     for key, block in ((OPERATOR_KEY, published), (OPERATOR_KEY, 10**9), (RICH_KEYS[0], unpublished)):
         with pytest.raises(subprocess.CalledProcessError):
             run_step("publish a seed", anvil, tmp_path, key, BEACON=beacon, SEED_BLOCK=str(block))
@@ -203,10 +209,10 @@ def test_beacon_accepts_one_seed_per_past_block_from_its_operator(
 )
 def test_invalid_randomness_contract_is_rejected_before_deploying(anvil: Anvil, code: str) -> None:
     with anvil.rolled_back():
-        anvil.rpc("anvil_setCode", FUNDER, code)
+        anvil.rpc("anvil_setCode", OUTSIDER, code)
         before = anvil.rpc("eth_blockNumber")
         with pytest.raises(ContractRevertError, match="IRandomness"):
-            deploy(anvil.rpc_url, RICH_KEYS[0], MEMBERS, 2, helper=MEMBERS[0], randomness=FUNDER)
+            deploy(anvil.rpc_url, RICH_KEYS[0], MEMBERS, 2, helper=MEMBERS[0], randomness=OUTSIDER)
         assert anvil.rpc("eth_blockNumber") == before
 
 
@@ -219,45 +225,48 @@ def shifted(deployment: Deployment, offset_blocks: int = OFFSET_BLOCKS) -> Deplo
 
 @pytest.mark.parametrize("offset_blocks", [OFFSET_BLOCKS, 0], ids=["numbers and hashes", "hashes only"])
 def test_arbitrum_like_chain_verifies_with_a_note(history: ChainHistory, offset_blocks: int) -> None:
-    driver = history.driver
-    with arbitrum_proxy(driver.anvil.rpc_url, offset_blocks) as url:
+    consortium = history.consortium
+    with arbitrum_proxy(consortium.anvil.rpc_url, offset_blocks) as url:
         # The other task has a round whose seed was lost.
         for task in (history.task, history.other_task):
-            honest = verify(driver, task, driver.anvil.rpc_url)
-            verdict = verify(driver, task, url, deployment=shifted(driver.deployment, offset_blocks))
+            honest = verify(consortium, task, consortium.anvil.rpc_url)
+            verdict = verify(consortium, task, url, deployment=shifted(consortium.deployment, offset_blocks))
             assert (verdict.wrong, verdict.rounds) == (None, honest.rounds)
             assert "Arbitrum" in verdict.notes[0]
             assert not any("Arbitrum" in note for note in honest.notes)
 
 
-def test_a_custom_source_verifies_on_an_arbitrum_like_chain(with_beacon: ChainDriver) -> None:
+def test_a_custom_source_verifies_on_an_arbitrum_like_chain(with_beacon: ChainConsortium) -> None:
     with arbitrum_proxy(with_beacon.anvil.rpc_url) as url:
         verdict = verify(with_beacon, 1, url, deployment=shifted(with_beacon.deployment))
     assert (verdict.ok, verdict.facts_unchecked) == (True, 2)
 
 
 def test_a_forged_seed_is_wrong_whatever_chain_the_endpoint_claims_to_be(history: ChainHistory) -> None:
-    driver = history.driver
-    with tampering_proxy(driver.anvil.rpc_url, log_changed("Drawn", "Rounds", forge_seed)) as liar:
-        wrong = verify(driver, history.task, liar).wrong
+    consortium = history.consortium
+    with tampering_proxy(consortium.anvil.rpc_url, log_changed("Drawn", "Rounds", forge_seed)) as liar:
+        wrong = verify(consortium, history.task, liar).wrong
         assert wrong is not None
         assert (wrong.round, wrong.fact) == (history.final, "the event Drawn.seed")
         with arbitrum_proxy(liar, 0) as disguised:
-            wrong = verify(driver, history.task, disguised).wrong
+            wrong = verify(consortium, history.task, disguised).wrong
         assert wrong is not None
         assert wrong.round == history.final
 
 
 def test_an_endpoint_cannot_claim_to_be_arbitrum_for_one_round_only(history: ChainHistory) -> None:
-    driver = history.driver
-    blocks = (hex(driver.view(history.task, history.final).seed_block), hex(driver.block() - 1))
+    consortium = history.consortium
+    blocks = (
+        hex(consortium.views.round(history.task, history.final).seed_block),
+        hex(consortium.anvil.head() - 1),
+    )
 
     def alter(request: dict[str, Any], result: Any) -> Any:
         is_changed = request["method"] == "eth_getBlockByNumber" and request["params"][0] in blocks
         return result | {"hash": OTHER_HASH} if is_changed else result
 
-    with tampering_proxy(driver.anvil.rpc_url, alter) as url:
-        wrong = verify(driver, history.task, url).wrong
+    with tampering_proxy(consortium.anvil.rpc_url, alter) as url:
+        wrong = verify(consortium, history.task, url).wrong
     assert wrong is not None
     assert (wrong.round, wrong.fact) == (history.final, "the event Drawn.seed")
 
@@ -265,23 +274,23 @@ def test_an_endpoint_cannot_claim_to_be_arbitrum_for_one_round_only(history: Cha
 def test_a_wrong_block_hash_of_the_only_draw_is_wrong_on_an_ordinary_chain(
     anvil: Anvil, tmp_path: Path
 ) -> None:
-    driver = ChainDriver(anvil, tmp_path)
-    task = driver.create_task(rounds=1)
-    seed_block = hex(driver.view(task, driver.play(task, driver.open_round(task), RoundScript())).seed_block)
+    consortium = ChainConsortium.deploy(anvil, tmp_path)
+    task = consortium.create_task(rounds=1)
+    seed_block = hex(consortium.views.round(task, consortium.play_round(task)).seed_block)
 
     def alter(request: dict[str, Any], result: Any) -> Any:
         is_changed = request["method"] == "eth_getBlockByNumber" and request["params"][0] == seed_block
         return result | {"hash": OTHER_HASH} if is_changed else result
 
     with tampering_proxy(anvil.rpc_url, alter) as url:
-        wrong = verify(driver, task, url).wrong
+        wrong = verify(consortium, task, url).wrong
     assert wrong is not None
     assert wrong.fact == "the event Drawn.seed"
 
 
 def test_a_second_endpoint_exposes_a_false_claim_to_be_arbitrum(history: ChainHistory) -> None:
-    with arbitrum_proxy(history.driver.anvil.rpc_url, 0) as url:
-        wrong = verify(history.driver, history.task, url, history.driver.anvil.rpc_url).wrong
+    with arbitrum_proxy(history.consortium.anvil.rpc_url, 0) as url:
+        wrong = verify(history.consortium, history.task, url, history.consortium.anvil.rpc_url).wrong
     assert wrong is not None
     assert wrong.suspect is Suspect.ENDPOINT
 
@@ -297,9 +306,11 @@ def test_the_hub_deploys_and_plays_a_round_on_an_arbitrum_like_chain(tmp_path: P
         assert {name for name, each in checks.items() if each["state"] == "failed"} <= {"proxy"}
         assert "Arbitrum" in checks["randomness"]["detail"]
 
-        world = World.build(hub.anvil, tmp_path)
-        task = world.create_task()
-        assert world.phase(task, world.play_round(task)) is Phase.FINAL
-        verdict = verify_task([url], FolderArtifactSource(world.artifacts), world.deployment, task)
+        consortium = ChainConsortium.deploy(hub.anvil, tmp_path)
+        task = consortium.create_task()
+        assert consortium.phase(task, consortium.play_round(task)) is Phase.FINAL
+        verdict = verify_task(
+            [url], FolderArtifactSource(consortium.artifacts.folder), consortium.deployment, task
+        )
         # The seed is recent enough to be checked, so only the kind of chain is listed.
         assert (verdict.ok, verdict.facts_unchecked) == (True, 1), verdict.notes

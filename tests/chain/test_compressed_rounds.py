@@ -21,7 +21,6 @@ from contracts.adapter.delta_file import MAGIC
 from contracts.adapter.manifest import Manifest
 from contracts.digests import sha256_digest
 from contracts.job import Job, JobFiles
-from contracts.protocol.governance_actions import CreateTask
 from contracts.protocol.messages import BROKEN_SCORE
 from contracts.protocol.phase import Phase
 from contracts.task import TaskSpec
@@ -29,11 +28,13 @@ from contracts.task.parent import open_parent
 from contracts.task.proposal import get_proposal_format
 from deploy.consortium.traffic import estimate_traffic
 from orchestrator.identity.tokens import TokenService
+from tests.chain.consortium import ChainConsortium
 from tests.chain.hub_on_anvil import Hub, hub_on
-from tests.chain.world import DEFAULT_TERMS, Script, World, wait_until
+from tests.chain.scripted_nodes import RoundScript
 from tests.support.candidates import build_adapters
 from tests.support.orchestrator_server import serving
 from tests.support.task_specs import task_spec
+from tests.support.waiting import until
 from tier_global.coordinator.aggregates import AggregatePublisher
 from tier_global.keys import SigningKey
 from tier_global.node.database import NodeDatabase
@@ -93,33 +94,32 @@ class Consortium:
     """Three networks that all propose and vote; the test passes their messages to the hub."""
 
     def __init__(self, hub: Hub, url: str, folder: Path, spec: TaskSpec = SPEC, rounds: int = 2) -> None:
-        self.hub, self.world, self.url, self.folder = hub, hub.world, url, folder
+        self.hub, self.scripted, self.url, self.folder = hub, hub.consortium, url, folder
         self.api = HttpHub(url, TokenService(hub.database, hub.clock).issue("coordinator", "coordinator"))
         self.inner = Inner()
         self.fetched_bytes: Counter[tuple[int, str]] = Counter()
-        terms = {
-            "spec_digest": self.store(spec.canonical_bytes()),
-            "initial_adapter_digest": self.store(INITIAL_ADAPTER),
-            "rounds": rounds,
-            "min_seats": 3,
-        }
-        self.world.execute_action(CreateTask(terms=DEFAULT_TERMS.model_copy(update=terms)))
-        for node in self.world.nodes.values():
-            self.world.approve(TASK, node)
-        self.world.open_round(TASK)
+        self.store(spec.canonical_bytes())
+        self.store(INITIAL_ADAPTER)
+        self.scripted.create_task(spec, rounds=rounds, min_seats=3)
+        self.scripted.open_round(TASK)
         hub.worker.indexer.run_once()
 
     def store(self, data: bytes) -> str:
-        digest = self.world.store(data)
-        HttpStore(self.url, self.hub.tokens["admin"]).upload(digest, self.world.artifact_path(digest))
+        digest = self.scripted.artifacts.store(data)
+        HttpStore(self.url, self.hub.tokens["admin"]).upload(digest, self.scripted.artifacts.path(digest))
         return digest
 
     def send(self, address: str, kind: Any, number: int) -> Any:
         """Return the reply of a newly started node."""
-        world, folder = self.world, self.folder / address
+        scripted, folder = self.scripted, self.folder / address
         grant = {} if kind is RevealRequest else {"grant": self.api.grant(TASK, number, address)}
-        signer = KeySigner(address, SigningKey(world.nodes[address].key), world.deployment.rounds_domain)
-        chain, fetched_bytes = JsonRpcChainView(world.anvil.rpc_url, world.deployment), self.fetched_bytes
+        signer = KeySigner(
+            address, SigningKey(scripted.nodes[address].key), scripted.deployment.rounds_domain
+        )
+        chain, fetched_bytes = (
+            JsonRpcChainView(scripted.anvil.rpc_url, scripted.deployment),
+            self.fetched_bytes,
+        )
 
         class CountingStore(HttpStore):
             def download(self, digest: str, file: Path, max_bytes: int) -> None:
@@ -140,14 +140,14 @@ class Consortium:
     def await_phase(self, number: int, phase: Phase) -> None:
         def has_begun() -> bool:
             self.hub.step()
-            return self.world.phase(TASK, number) is phase
+            return self.scripted.phase(TASK, number) is phase
 
-        wait_until(has_begun, phase.label)
+        until(has_begun)
         self.hub.worker.indexer.run_once()
 
     def ask_all(self, kind: Any, number: int, phase: Phase) -> list[Any]:
         self.await_phase(number, phase)
-        return [self.ask(node, kind, number) for node in self.world.nodes]
+        return [self.ask(node, kind, number) for node in self.scripted.nodes]
 
     def vote(self, number: int) -> None:
         for reply in self.ask_all(TrainRequest, number, Phase.TRAINING):
@@ -170,25 +170,24 @@ class Consortium:
     def propose_malformed_on_chain(self) -> None:
         """Bypass the hub's validation, and move on to the Committing phase."""
         self.store(MALFORMED)
-        for step in (self.world.propose_all, self.world.open_all):
-            step(TASK, 1, Script(adapters=dict.fromkeys(self.world.nodes, MALFORMED)))
-            self.world.close_phase(TASK)
+        script = RoundScript(adapters=dict.fromkeys(self.scripted.nodes, MALFORMED))
+        self.scripted.play_round(TASK, script, until=Phase.COMMITTING)
 
 
 @pytest.fixture
-def consortium(make_world: Callable[..., World], tmp_path: Path) -> Iterator[Consortium]:
-    with hub_on(make_world(groups=(1, 2, 3)), tmp_path) as hub, serving(hub) as url:
+def consortium(make_consortium: Callable[..., ChainConsortium], tmp_path: Path) -> Iterator[Consortium]:
+    with hub_on(make_consortium(), tmp_path) as hub, serving(hub) as url:
         yield Consortium(hub, url, tmp_path)
 
 
 def test_rounds_verify_and_voters_download_only_proposals(consortium: Consortium, tmp_path: Path) -> None:
-    world, hub = consortium.world, consortium.hub
+    scripted, hub = consortium.scripted, consortium.hub
 
     consortium.play(1)
     consortium.play(2)
 
     task_bytes = len(SPEC.canonical_bytes()) + len(INITIAL_ADAPTER)
-    for node in world.nodes:
+    for node in scripted.nodes:
         assert consortium.fetched_bytes[1, node] == 2 * PROPOSAL_BYTES + task_bytes
         assert consortium.fetched_bytes[2, node] == 2 * PROPOSAL_BYTES
     uploaded_bytes = 6 * PROPOSAL_BYTES
@@ -196,18 +195,20 @@ def test_rounds_verify_and_voters_download_only_proposals(consortium: Consortium
     transfers = hub.request("GET", f"/v1/tasks/{TASK}/processing-record").json()["transfers"]
     assert [each["size_bytes"] for each in transfers if each["kind"] == "adapter"] == [uploaded_bytes]
     assert verify_task(
-        world.anvil.rpc_url, consortium.url, world.deployment, TASK, token=hub.tokens["auditor"]
+        scripted.anvil.rpc_url, consortium.url, scripted.deployment, TASK, token=hub.tokens["auditor"]
     ).ok
     (tmp_path / "bundle").write_bytes(hub.request("GET", f"/v1/tasks/{TASK}/evidence").content)
-    (tmp_path / "deployment").write_bytes(world.deployment.to_json())
+    (tmp_path / "deployment").write_bytes(scripted.deployment.to_json())
     options = [f"--{name}={tmp_path / name}" for name in ("bundle", "deployment")]
-    result = CliRunner().invoke(verify_app, [*options, f"--task={TASK}", f"--rpc-url={world.anvil.rpc_url}"])
+    result = CliRunner().invoke(
+        verify_app, [*options, f"--task={TASK}", f"--rpc-url={scripted.anvil.rpc_url}"]
+    )
     assert result.exit_code == 0, result.output
 
 
 def test_node_without_the_parent_recomputes_it(consortium: Consortium) -> None:
     consortium.play(1)
-    behind, newcomer, _ = consortium.world.nodes
+    behind, newcomer, _ = consortium.scripted.nodes
     for file in (consortium.folder / behind / "rounds/1-1/files").iterdir():
         if file.name not in (SPEC.digest, SPEC.initial_adapter_digest):
             file.unlink()
@@ -224,12 +225,12 @@ def test_node_without_the_parent_recomputes_it(consortium: Consortium) -> None:
 
 
 def test_hub_refuses_malformed_and_uncompressed_proposals(consortium: Consortium) -> None:
-    node = next(iter(consortium.world.nodes.values()))
+    node = next(iter(consortium.scripted.nodes.values()))
     honest = consortium.ask(node.address, TrainRequest, 1).opening
     for data, code in ((MALFORMED, "invalid_scale"), (MANIFEST.encode(TARGET), "not_canonical")):
         opening = honest.model_copy(update={"adapter_digest": consortium.store(data)})
         proposal = opening.proposal(SPEC.initial_adapter_digest)
-        signature = proposal.sign(consortium.world.deployment.rounds_domain, node.key)
+        signature = proposal.sign(consortium.scripted.deployment.rounds_domain, node.key)
         with pytest.raises(HubRejectedError) as refusal:
             consortium.api.submit(proposal, signature, opening)
         assert (refusal.value.status, refusal.value.code) == (422, code)
@@ -244,14 +245,12 @@ def test_voters_score_a_malformed_proposal_as_broken(consortium: Consortium) -> 
 
 
 def test_verifier_reports_an_accepted_malformed_proposal(consortium: Consortium) -> None:
-    world = consortium.world
+    scripted = consortium.scripted
     consortium.propose_malformed_on_chain()
-    for step in (world.commit_all, world.reveal_all):
-        step(TASK, 1, Script())
-        world.close_phase(TASK)
+    scripted.play_round(TASK, until=Phase.ATTESTING)
 
-    wrong = verify_task(world.anvil.rpc_url, world.artifacts, world.deployment, TASK).wrong
+    wrong = verify_task(scripted.anvil.rpc_url, scripted.artifacts.folder, scripted.deployment, TASK).wrong
 
     assert wrong is not None
     assert wrong.suspect is Suspect.NODE
-    assert wrong.node in world.nodes
+    assert wrong.node in scripted.nodes

@@ -18,18 +18,9 @@ from contracts.protocol.signatures import derive_address
 from contracts.protocol.terms import DAY_S, Terms, convert_nats
 from orchestrator.worker.retention import is_referenced
 from tests.chain.anvil import running_anvil
+from tests.chain.consortium import COUNCIL_KEYS, DEFAULT_TERMS, MEMBERS, PAYER_KEY, ChainConsortium, write_key
 from tests.chain.hub_on_anvil import Hub, hub_on
-from tests.chain.world import (
-    COUNCIL_KEYS,
-    DEFAULT_TERMS,
-    INITIAL_ADAPTER,
-    MEMBERS,
-    PAYER_KEY,
-    Script,
-    World,
-    make_spec,
-    write_key,
-)
+from tests.chain.scripted_nodes import INITIAL_ADAPTER, RoundScript, build_spec
 from tests.support.orchestrator_server import serving
 from tests.support.paths import REPOSITORY
 
@@ -39,27 +30,29 @@ COLLATERAL, POOL = 1_000, 3_000_000
 
 
 @pytest.fixture(scope="module")
-def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
+def consortium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ChainConsortium]:
     folder = tmp_path_factory.mktemp("council")
     with running_anvil(folder / "anvil.log") as anvil:
-        yield World.build(anvil, folder, collateral=COLLATERAL)
+        yield ChainConsortium.deploy(anvil, folder, groups=(1, 2, 3, 4), collateral=COLLATERAL)
 
 
 @pytest.fixture
-def hub(world: World, tmp_path: Path) -> Iterator[Hub]:
-    with hub_on(world, tmp_path) as hub:
+def hub(consortium: ChainConsortium, tmp_path: Path) -> Iterator[Hub]:
+    with hub_on(consortium, tmp_path) as hub:
         yield hub
 
 
 @pytest.fixture(autouse=True)
-def _workspace(world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+def _workspace(
+    consortium: ChainConsortium, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[None]:
     monkeypatch.chdir(tmp_path)
     for name, key in zip(("a", "b", "c", "payer"), (*COUNCIL_KEYS, PAYER_KEY), strict=True):
         write_key(tmp_path / name, key)
-    Path("deployment.json").write_bytes(world.deployment.to_json())
+    Path("deployment.json").write_bytes(consortium.deployment.to_json())
     monkeypatch.setenv("COLLEGIUM_DEPLOYMENT_FILE", "deployment.json")
-    monkeypatch.setenv("COLLEGIUM_RPC_URL", world.anvil.rpc_url)
-    with world.anvil.rolled_back():
+    monkeypatch.setenv("COLLEGIUM_RPC_URL", consortium.anvil.rpc_url)
+    with consortium.anvil.rolled_back():
         yield
 
 
@@ -86,7 +79,7 @@ def test_council_key_is_private_and_never_overwritten() -> None:
     assert run("council key --out new/key") == {"address": derive_address(key)}
 
 
-def test_governance_action_can_be_executed_without_a_hub(world: World) -> None:
+def test_governance_action_can_be_executed_without_a_hub(consortium: ChainConsortium) -> None:
     run(f"council draft admit node={NODE} signer={NODE} group=9 --out action")
     run("council sign action --key-file a", "yes\n")
     assert_fails("council submit action --payer-key-file payer", 2, "signatures of 2")
@@ -94,12 +87,14 @@ def test_governance_action_can_be_executed_without_a_hub(world: World) -> None:
     by_wallet = Account.sign_typed_data(COUNCIL_KEYS[1], full_message=json.loads(shown.stdout)).signature
     run(f"council sign action --member {MEMBERS[1]} --signature 0x{bytes(by_wallet).hex()}")
     run("council submit action --payer-key-file payer")
-    assert world.views.node(NODE).group == 9
+    assert consortium.views.node(NODE).group == 9
     assert_fails("council submit action --payer-key-file payer", 3, "ActionAlreadyExecuted")
 
 
-def test_sign_needs_confirmation_and_rejects_foreign_or_long_lived_actions(world: World) -> None:
-    file = world.signed(SetMember(member=NODE, is_member=True, threshold=1), COUNCIL_KEYS[:1])
+def test_sign_needs_confirmation_and_rejects_foreign_or_long_lived_actions(
+    consortium: ChainConsortium,
+) -> None:
+    file = consortium.sign_action(SetMember(member=NODE, is_member=True, threshold=1), COUNCIL_KEYS[:1])
     forged = file.with_signature(MEMBERS[2], file.signatures[MEMBERS[0]]).to_json()
     Path("action").write_bytes(forged)
     for stdin in ("", "\n", "no\n"):
@@ -112,7 +107,7 @@ def test_sign_needs_confirmation_and_rejects_foreign_or_long_lived_actions(world
         ({"chain_id": 1}, "chain"),
         ({"council": NODE}, "council"),
         ({"target": NODE}, "target"),
-        ({"call": other_gate.model_dump(), "target": world.deployment.tasks}, "gate"),
+        ({"call": other_gate.model_dump(), "target": consortium.deployment.tasks}, "gate"),
         ({"expiry_unix_s": file.action.expiry_unix_s + 365 * DAY_S}, "30 days"),
         ({"words": "Pause task 1."}, "action.words"),
     ):
@@ -120,10 +115,12 @@ def test_sign_needs_confirmation_and_rejects_foreign_or_long_lived_actions(world
         assert_fails("council sign action --key-file b --yes", 2, fragment)
 
 
-def test_invalid_draft_explains_the_valid_options(world: World) -> None:
+def test_invalid_draft_explains_the_valid_options(consortium: ChainConsortium) -> None:
     Path("terms").write_text(DEFAULT_TERMS.model_dump_json())
     run("council draft create_task terms=terms --out action")
-    Path("deployment.json").write_bytes(world.deployment.model_copy(update={"min_phase_s": 2_000}).to_json())
+    Path("deployment.json").write_bytes(
+        consortium.deployment.model_copy(update={"min_phase_s": 2_000}).to_json()
+    )
     for given, fragment in (
         ("create_task terms=terms", "at least 2000 seconds"),
         ("stop task=1", "pause, unpause"),
@@ -134,9 +131,9 @@ def test_invalid_draft_explains_the_valid_options(world: World) -> None:
 
 
 def test_task_is_created_and_approved_through_the_hub(
-    hub: Hub, world: World, monkeypatch: pytest.MonkeyPatch
+    hub: Hub, consortium: ChainConsortium, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    Path("task.json").write_bytes(make_spec(DEFAULT_TERMS.initial_adapter_digest).canonical_bytes())
+    Path("task.json").write_bytes(build_spec().canonical_bytes())
     Path("adapter.safetensors").write_bytes(INITIAL_ADAPTER)
     Path("terms").write_text(DEFAULT_TERMS.model_dump_json(exclude={"spec_digest", "initial_adapter_digest"}))
     for role, token in hub.tokens.items():
@@ -155,7 +152,7 @@ def test_task_is_created_and_approved_through_the_hub(
         assert [each["action"] for each in run("council list --status waiting")["items"]] == [digest]
         assert_fails(f"{create} --term round=7", 2, "terms.round")
         run(f"council show {digest} --out a.json --spec-out spec.json")
-        spec = make_spec(DEFAULT_TERMS.initial_adapter_digest)
+        spec = build_spec()
         for command in (f"sign {digest}", "sign a.json --spec spec.json"):
             assert f"Task: {spec.name} " in invoke(f"council {command} --key-file a").stderr
         other = spec.model_copy(update={"purpose": "Something harmless."}).canonical_bytes()
@@ -180,15 +177,15 @@ def test_task_is_created_and_approved_through_the_hub(
         assert not Path("swapped").exists()
 
 
-def test_treasury_commands_work_without_a_hub(world: World) -> None:
+def test_treasury_commands_work_without_a_hub(consortium: ChainConsortium) -> None:
     def read(view: str, *arguments: object) -> int:
-        return world.views.read(int, "Treasury", view, *arguments)
+        return consortium.views.read(int, "Treasury", view, *arguments)
 
     def settled() -> list[str]:
         items = run("council treasury settle --task 1 --payer-key-file payer")["items"]
         return [each["kind"] for each in items if each["refused"] is None]
 
-    task, silent = world.create_task(), next(iter(world.nodes))
+    task, silent = consortium.create_task(), next(iter(consortium.nodes))
     assert_fails(
         f"council treasury fund --task 1 --amount {10**28} --payer-key-file payer",
         3,
@@ -196,42 +193,45 @@ def test_treasury_commands_work_without_a_hub(world: World) -> None:
     )
     run(f"council treasury fund --task 1 --amount {POOL} --payer-key-file payer")
     assert read("fundedOf", task) == POOL
-    world.play_round(task, Script(silent_voters=frozenset({silent})))
+    consortium.play_round(task, RoundScript(silent_voters=[silent]))
     assert settled() == ["book"]
     for missing in (COLLATERAL // 100, 0):
         paid = run(f"council treasury deposit --task 1 --node {silent} --payer-key-file payer")["deposited"]
         assert paid == {silent: str(missing)}
-    world.execute_action(Cancel(task=task))
-    world.anvil.pass_time(DEFAULT_TERMS.appeal_s)
+    consortium.execute_action(Cancel(task=task))
+    consortium.anvil.pass_time(DEFAULT_TERMS.appeal_s)
     assert set(settled()) == {"claim", "refund", "withdraw"}
     assert (read("totalOwed"), settled()) == (0, [])
-    Path("deployment.json").write_bytes(world.deployment.model_copy(update={"treasury": None}).to_json())
+    Path("deployment.json").write_bytes(consortium.deployment.model_copy(update={"treasury": None}).to_json())
     assert_fails("council treasury fund --task 1 --amount 1 --payer-key-file payer", 3, "no Treasury")
 
 
-def test_a_round_is_voided_and_a_fine_waived_once(hub: Hub, world: World) -> None:
-    task, silent = world.create_task(rounds=1), next(iter(world.nodes))
-    world.play_round(task, Script(silent_voters=frozenset({silent})))
+def test_a_round_is_voided_and_a_fine_waived_once(hub: Hub, consortium: ChainConsortium) -> None:
+    task, silent = consortium.create_task(rounds=1), next(iter(consortium.nodes))
+    consortium.play_round(task, RoundScript(silent_voters=[silent]))
     run("council treasury settle --task 1 --payer-key-file payer")
     hub.step()
     for call in (VoidRound(task=task, round=1), Waive(task=task, round=1, node=silent)):
-        file = world.signed(call)
+        file = consortium.sign_action(call)
         assert hub.submit(file) == "sending"
         hub.until(file, "executed")
-        assert hub.submit(world.signed(call)) == "conflict"
+        assert hub.submit(consortium.sign_action(call)) == "conflict"
 
 
-def test_commands_in_the_council_guide_work(world: World) -> None:
+def test_commands_in_the_council_guide_work(consortium: ChainConsortium) -> None:
     page = (REPOSITORY / "docs/how-to/council.md").read_text()
     digests = DEFAULT_TERMS.model_dump(include={"spec_digest", "initial_adapter_digest"})
     terms = Terms.parse(convert_nats(json.loads(page.split("```json")[1].split("```")[0])) | digests)
     terms.require_creatable(min_phase_s=600, now_unix_s=0)
-    task = world.create_task()
+    task = consortium.create_task()
     for name, there in (("a", "member.key"), ("b", "other-member.key"), ("payer", "payer.key")):
         Path(name).rename(there)
     for line in re.findall(r"^collegium (.*)", page.partition("## Act without the hub")[2], re.MULTILINE):
-        run(line.replace("$NODE", next(iter(world.nodes))), "yes\n")
-    assert (world.views.task(task).is_paused, world.views.read(int, "Treasury", "fundedOf", task)) == (
+        run(line.replace("$NODE", next(iter(consortium.nodes))), "yes\n")
+    assert (
+        consortium.views.task(task).is_paused,
+        consortium.views.read(int, "Treasury", "fundedOf", task),
+    ) == (
         True,
         POOL,
     )

@@ -18,9 +18,11 @@ from orchestrator.common.clock import SystemClock
 from orchestrator.rounds.messages.service import MessageService
 from orchestrator.web.access.api_limits import Throttle
 from orchestrator.worker.indexer import Indexer
-from tests.chain.world import NO_EXPIRY_UNIX_S, ScriptedNode, World, wait_until
+from tests.chain.consortium import ChainConsortium
+from tests.chain.scripted_nodes import NO_EXPIRY_UNIX_S, ScriptedNode
 from tests.support.databases import new_database, open_test_database
 from tests.support.orchestrator_double_rig import NO_LIMITS
+from tests.support.waiting import until
 
 ALLOWANCE = 100_000
 MAX_ROTATION_GAS = 60_000
@@ -28,17 +30,19 @@ MAX_ROTATION_GAS = 60_000
 
 
 def test_key_rotations_are_relayed_only_up_to_the_gas_allowance(
-    make_world: Callable[..., World], tmp_path: Path
+    make_consortium: Callable[..., ChainConsortium], tmp_path: Path
 ) -> None:
-    world, clock = make_world(groups=(1, 2)), SystemClock()
-    node, other = world.nodes.values()
+    consortium, clock = make_consortium(groups=(1, 2)), SystemClock()
+    node, other = consortium.nodes.values()
     database = open_test_database(new_database(tmp_path))
-    indexer = Indexer(database, world.reader, clock, world.deployment.block, 0)
-    outbox = OutboxProcessor(database, world.lane, world.reader, clock, OutboxRules(confirmations=0))
+    indexer = Indexer(database, consortium.reader, clock, consortium.deployment.block, 0)
+    outbox = OutboxProcessor(
+        database, consortium.lane, consortium.reader, clock, OutboxRules(confirmations=0)
+    )
     service = MessageService(
         database,
         FolderArtifactStore(tmp_path / "stored", 1),
-        world.deployment,
+        consortium.deployment,
         clock,
         SignatureService(None, Throttle(NO_LIMITS)),
         GasAllowance(ALLOWANCE),
@@ -46,9 +50,9 @@ def test_key_rotations_are_relayed_only_up_to_the_gas_allowance(
 
     def rotate(by: ScriptedNode, signer: str) -> None:
         indexer.run_once()
-        nonce = world.registry.functions.nonces(by.address).call()
+        nonce = consortium.views.read(int, "Registry", "nonces", by.address)
         message = Rotation(node=by.address, signer=signer, nonce=nonce, expiry_unix_s=NO_EXPIRY_UNIX_S)
-        call = RelayRotation(message, message.sign(world.deployment.registry_domain, by.key))
+        call = RelayRotation(message, message.sign(consortium.deployment.registry_domain, by.account_key))
         intent = service.relay_rotation(by.address, call)
 
         def is_settled() -> bool:
@@ -57,18 +61,18 @@ def test_key_rotations_are_relayed_only_up_to_the_gas_allowance(
                 found = unit[OutboxRepository].by_id(intent.id)
             return found is not None and found.status is IntentStatus.FINAL
 
-        wait_until(is_settled, "the rotation")
+        until(is_settled)
 
     spent = []
     for _ in range(10):
-        before = world.web3.eth.get_transaction_count(world.lane.sender)
+        before = consortium.lane.next_nonce()
         try:
             rotate(node, str(Account.create().address))
         except TooManyRequestsError:
-            assert world.web3.eth.get_transaction_count(world.lane.sender) == before
+            assert consortium.lane.next_nonce() == before
         else:
-            block = world.web3.eth.get_block("latest")
-            spent.append(block["gasUsed"])
+            block = consortium.anvil.rpc("eth_getBlockByNumber", "latest", False)
+            spent.append(int(block["gasUsed"], 16))
     assert ALLOWANCE <= sum(spent) <= ALLOWANCE + MAX_ROTATION_GAS
     rotate(other, str(Account.create().address))
     database.close()

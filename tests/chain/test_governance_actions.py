@@ -18,14 +18,14 @@ from contracts.protocol.governance_actions import (
     VoidRound,
 )
 from contracts.protocol.messages import GroupConsent
-from contracts.protocol.signatures import derive_address
 from contracts.protocol.terms import DAY_S
 from orchestrator.governance.council import service as actions
 from orchestrator.governance.council.queries import GovernanceActionRepository
 from orchestrator.worker.housekeeping import delete_expired_rows
 from tests.chain.anvil import running_anvil
+from tests.chain.consortium import COUNCIL_KEYS, DEFAULT_TERMS, MEMBERS, RELAYER_KEY, ChainConsortium
 from tests.chain.hub_on_anvil import Hub, hub_on
-from tests.chain.world import COUNCIL_KEYS, DEFAULT_TERMS, MEMBERS, RELAYER_KEY, ScriptedNode, World
+from tests.chain.scripted_nodes import create_nodes
 
 NODE = "0x" + "11" * 20
 ADMIT = Admit(node=NODE, signer=NODE, group=9)
@@ -38,15 +38,15 @@ A, B, C = COUNCIL_KEYS
 
 
 @pytest.fixture(scope="module")
-def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
+def consortium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ChainConsortium]:
     folder = tmp_path_factory.mktemp("council")
     with running_anvil(folder / "anvil.log") as anvil:
-        yield World.build(anvil, folder, groups=())
+        yield ChainConsortium.deploy(anvil, folder, groups=())
 
 
 @pytest.fixture
-def hub(world: World, tmp_path: Path) -> Iterator[Hub]:
-    with hub_on(world, tmp_path) as hub:
+def hub(consortium: ChainConsortium, tmp_path: Path) -> Iterator[Hub]:
+    with hub_on(consortium, tmp_path) as hub:
         yield hub
 
 
@@ -62,12 +62,12 @@ def waiting(hub: Hub) -> list[str]:
     ]
 
 
-def test_nothing_happens_until_enough_members_have_signed(hub: Hub, world: World) -> None:
-    nonce, file = world.lane.next_nonce(), drafted(hub)
+def test_nothing_happens_until_enough_members_have_signed(hub: Hub, consortium: ChainConsortium) -> None:
+    nonce, file = consortium.lane.next_nonce(), drafted(hub)
     assert drafted(hub) == file
     assert [hub.submit(file.signed(A)), hub.submit(file.signed(A), "admin")] == ["waiting"] * 2
     hub.step()
-    assert (waiting(hub), world.lane.next_nonce()) == ([file.action.digest], nonce)
+    assert (waiting(hub), consortium.lane.next_nonce()) == ([file.action.digest], nonce)
     body = {"member": MEMBERS[2], "signature": file.signed(C).signatures[MEMBERS[2]]}
     response = hub.request("POST", f"/v1/governance-actions/{file.action.digest}/signatures", body, "auditor")
     assert response.json()["status"] == "sending"
@@ -77,17 +77,17 @@ def test_nothing_happens_until_enough_members_have_signed(hub: Hub, world: World
     assert [row["operation"] for row in rows] == ["admit_node", "submit_action", "sign_action"]
     assert (drafted(hub).action, hub.submit(file.signed(B), "admin")) == (file.action, "executed")
     hub.step()
-    assert (waiting(hub), world.lane.next_nonce()) == ([], nonce + 1)
+    assert (waiting(hub), consortium.lane.next_nonce()) == ([], nonce + 1)
 
 
-def test_hub_accepts_only_signatures_that_the_chain_would(hub: Hub, world: World) -> None:
-    file = world.signed(ADMIT, [A])
+def test_hub_accepts_only_signatures_that_the_chain_would(hub: Hub, consortium: ChainConsortium) -> None:
+    file = consortium.sign_action(ADMIT, [A])
     good = file.signatures[MEMBERS[0]]
-    assert hub.submit(world.signed(ADMIT, [RELAYER_KEY])) == "not_allowed"
+    assert hub.submit(consortium.sign_action(ADMIT, [RELAYER_KEY])) == "not_allowed"
     assert hub.submit(file.signed(RELAYER_KEY)) == "waiting"
     s, v = int(good[66:130], 16), int(good[130:], 16)
     twins = (f"{good[:66]}{CURVE_ORDER - s:064x}{55 - v:02x}", f"{good[:130]}{v - 27:02x}")
-    for wrong in (*twins, "0x", world.signed(ADMIT).signatures[MEMBERS[0]]):
+    for wrong in (*twins, "0x", consortium.sign_action(ADMIT).signatures[MEMBERS[0]]):
         assert hub.submit(file.with_signature(MEMBERS[0], wrong)) == "bad_signature"
     for member in (MEMBERS[1], NODE):
         response = hub.request(
@@ -99,28 +99,31 @@ def test_hub_accepts_only_signatures_that_the_chain_would(hub: Hub, world: World
     assert hub.get_action(file).file == file
 
 
-def test_joining_an_existing_group_needs_the_owners_consent(hub: Hub, world: World) -> None:
-    key = "0x" + "42" * 32
-    owner = ScriptedNode(derive_address(key), key, ADMIT.group)
-    world.admit(owner.address, owner.group)
+def test_joining_an_existing_group_needs_the_owners_consent(hub: Hub, consortium: ChainConsortium) -> None:
+    consortium.add_nodes(create_nodes([ADMIT.group]))
     hub.step()
     assert hub.request("POST", "/v1/nodes", REQUEST).json()["code"] == "consent_missing"
 
-    world.send_as_owner(owner, "consent", GroupConsent, member=NODE, signer=NODE)
+    consortium.send_as_owner("consent", GroupConsent, ADMIT.group, member=NODE, signer=NODE)
     hub.step()
-    assert hub.submit(world.signed(Admit(node=NODE, signer=WALLET, group=owner.group))) == "consent_missing"
+    assert (
+        hub.submit(consortium.sign_action(Admit(node=NODE, signer=WALLET, group=ADMIT.group)))
+        == "consent_missing"
+    )
     file = drafted(hub)
     hub.submit(file.signed(A).signed(B))
     hub.until(file, "executed")
 
-    world.execute_action(Dismiss(node=NODE))
+    consortium.execute_action(Dismiss(node=NODE))
     hub.step()
-    assert hub.submit(world.signed(ADMIT)) == "consent_missing", "a consent is good for one admission"
+    assert hub.submit(consortium.sign_action(ADMIT)) == "consent_missing", (
+        "a consent is good for one admission"
+    )
 
 
-def test_actions_known_to_fail_are_rejected_before_signing(hub: Hub, world: World) -> None:
+def test_actions_known_to_fail_are_rejected_before_signing(hub: Hub, consortium: ChainConsortium) -> None:
     for call in (ADMIT, Dismiss(node=NODE), CreateTask(terms=DEFAULT_TERMS)):
-        world.execute_action(call)
+        consortium.execute_action(call)
     hub.step()
     for call, code in (
         (Admit(node=NODE, signer=WALLET, group=9), "conflict"),
@@ -130,8 +133,8 @@ def test_actions_known_to_fail_are_rejected_before_signing(hub: Hub, world: Worl
         (Cancel(task=(1 << 64) - 1), "not_found"),
         (VoidRound(task=1, round=1), "not_found"),
     ):
-        assert hub.submit(world.signed(call)) == code, call
-    action = world.signed(ADMIT).action
+        assert hub.submit(consortium.sign_action(call)) == code, call
+    action = consortium.sign_action(ADMIT).action
     for change in ({"chain_id": 1}, {"target": NODE}, {"expiry_unix_s": 1}, {"expiry_unix_s": 1 << 63}):
         assert (
             hub.submit(GovernanceActionFile(action=action.model_copy(update=change)), "admin")
@@ -140,13 +143,15 @@ def test_actions_known_to_fail_are_rejected_before_signing(hub: Hub, world: Worl
     assert hub.request("GET", "/v1/governance-actions").json()["items"] == []
 
 
-def test_a_draft_that_is_discarded_or_expires_frees_node_and_name(hub: Hub, world: World) -> None:
+def test_a_draft_that_is_discarded_or_expires_frees_node_and_name(
+    hub: Hub, consortium: ChainConsortium
+) -> None:
     mistyped = drafted(hub, node=WALLET)
     for other in (REQUEST, REQUEST | {"node": WALLET, "group": 2}):
         assert hub.request("POST", "/v1/nodes", other).status_code == 409
     assert hub.request("DELETE", f"/v1/governance-actions/{mistyped.action.digest}").status_code == 204
     file = drafted(hub)
-    world.anvil.pass_time(actions.DRAFT_TTL_S + 1)
+    consortium.anvil.pass_time(actions.DRAFT_TTL_S + 1)
     hub.until(file, "expired")
     assert hub.submit(file.signed(A).signed(B)) == "invalid_governance_action"
     anew = drafted(hub)
@@ -157,91 +162,96 @@ def test_a_draft_that_is_discarded_or_expires_frees_node_and_name(hub: Hub, worl
         assert [record.file for record in unit[GovernanceActionRepository].before(99, 9)] == [anew]
 
 
-def test_pending_action_follows_council_changes(hub: Hub, world: World) -> None:
-    file = world.signed(ADMIT, [A, B])
+def test_pending_action_follows_council_changes(hub: Hub, consortium: ChainConsortium) -> None:
+    file = consortium.sign_action(ADMIT, [A, B])
     assert hub.submit(file) == "sending"
-    world.execute_action(SetMember(member=MEMBERS[0], is_member=False, threshold=2))
+    consortium.execute_action(SetMember(member=MEMBERS[0], is_member=False, threshold=2))
     response = hub.until(file, "waiting")
     assert (response.signed, response.error) == ((MEMBERS[1],), "NotMember")
-    never_sent = world.signed(Admit(node=WALLET, signer=WALLET, group=1), [A, C])
+    never_sent = consortium.sign_action(Admit(node=WALLET, signer=WALLET, group=1), [A, C])
     assert hub.submit(never_sent) == "waiting"
-    world.payer.execute(world.signed(SetMember(member=MEMBERS[1], is_member=True, threshold=1), [A, B, C]))
+    lowering = consortium.sign_action(SetMember(member=MEMBERS[1], is_member=True, threshold=1), [B, C])
+    consortium.transact(consortium.deployment.council, lowering.calldata)
     assert hub.until(file, "executed").signed == (MEMBERS[1],)
     assert hub.until(never_sent, "executed").signed == (MEMBERS[2],)
 
 
-def signed_by_a_wallet(hub: Hub, world: World) -> GovernanceActionFile:
-    world.execute_action(SetMember(member=WALLET, is_member=True, threshold=2))
+def signed_by_a_wallet(hub: Hub, consortium: ChainConsortium) -> GovernanceActionFile:
+    consortium.execute_action(SetMember(member=WALLET, is_member=True, threshold=2))
     hub.step()
-    file = world.signed(ADMIT, [A]).with_signature(WALLET, "0x")
+    file = consortium.sign_action(ADMIT, [A]).with_signature(WALLET, "0x")
     for code, expected in ((REJECTING_WALLET, "bad_signature"), (ACCEPTING_WALLET, "sending")):
-        world.anvil.rpc("anvil_setCode", WALLET, code)
+        consortium.anvil.rpc("anvil_setCode", WALLET, code)
         assert hub.submit(file) == expected
     return file
 
 
-def test_a_member_may_be_a_wallet(hub: Hub, world: World) -> None:
-    assert WALLET in hub.until(signed_by_a_wallet(hub, world), "executed").signed
+def test_a_member_may_be_a_wallet(hub: Hub, consortium: ChainConsortium) -> None:
+    assert WALLET in hub.until(signed_by_a_wallet(hub, consortium), "executed").signed
 
 
-def test_wallet_that_retracts_its_signature_cannot_block_an_action(hub: Hub, world: World) -> None:
-    file = signed_by_a_wallet(hub, world)
-    world.anvil.rpc("anvil_setCode", WALLET, REJECTING_WALLET)
+def test_wallet_that_retracts_its_signature_cannot_block_an_action(
+    hub: Hub, consortium: ChainConsortium
+) -> None:
+    file = signed_by_a_wallet(hub, consortium)
+    consortium.anvil.rpc("anvil_setCode", WALLET, REJECTING_WALLET)
     assert hub.until(file, "refused").error == "WrongSignature"
     assert hub.submit(file.signed(B)) == "sending"
     assert set(hub.until(file, "executed").signed) == set(MEMBERS[:2])
 
 
-def test_action_that_reverts_on_chain_is_sent_at_most_three_times(hub: Hub, world: World) -> None:
-    file = signed_by_a_wallet(hub, world)
-    nonce = world.lane.next_nonce()
-    world.anvil.rpc("evm_setAutomine", False)
+def test_action_that_reverts_on_chain_is_sent_at_most_three_times(
+    hub: Hub, consortium: ChainConsortium
+) -> None:
+    file = signed_by_a_wallet(hub, consortium)
+    nonce = consortium.lane.next_nonce()
+    consortium.anvil.rpc("evm_setAutomine", False)
     for _ in range(8):
-        world.anvil.rpc("anvil_setCode", WALLET, ACCEPTING_WALLET)
+        consortium.anvil.rpc("anvil_setCode", WALLET, ACCEPTING_WALLET)
         hub.submit(file, "admin")
         hub.worker.outbox.run_once()
-        world.anvil.rpc("anvil_setCode", WALLET, REJECTING_WALLET)
-        world.anvil.mine()
-    assert (hub.get_action(file).status, world.lane.next_nonce()) == ("refused", nonce + 3)
+        consortium.anvil.rpc("anvil_setCode", WALLET, REJECTING_WALLET)
+        consortium.anvil.mine()
+    assert (hub.get_action(file).status, consortium.lane.next_nonce()) == ("refused", nonce + 3)
 
 
 @pytest.mark.parametrize("past_the_hub", [False, True])
 def test_action_lost_in_a_reorganisation_is_executed_again(
-    hub: Hub, world: World, past_the_hub: bool
+    hub: Hub, consortium: ChainConsortium, past_the_hub: bool
 ) -> None:
-    file, nonce = world.signed(ADMIT), world.lane.next_nonce()
+    file, nonce = consortium.sign_action(ADMIT), consortium.lane.next_nonce()
     hub.submit(file)
-    with world.anvil.rolled_back():
+    with consortium.anvil.rolled_back():
         if past_the_hub:
-            world.payer.execute(file)
+            consortium.transact(consortium.deployment.council, file.calldata)
         assert hub.until(file, "executed").error is None
-        assert world.lane.next_nonce() == nonce + (not past_the_hub)
-        height = world.reader.head().number
-    world.anvil.mine(height - world.reader.head().number + 1)
+        assert consortium.lane.next_nonce() == nonce + (not past_the_hub)
+        height = consortium.reader.head().number
+    consortium.anvil.mine(height - consortium.reader.head().number + 1)
     hub.worker.indexer.run_once()
     assert hub.get_action(file).status != "executed"
     hub.until(file, "executed")
-    assert (world.views.node(NODE).admitted, world.lane.next_nonce()) == (True, nonce + 1)
+    assert (consortium.views.node(NODE).admitted, consortium.lane.next_nonce()) == (True, nonce + 1)
 
 
-def test_refused_pause_is_retried_only_by_an_admin(hub: Hub, world: World) -> None:
-    world.execute_action(CreateTask(terms=DEFAULT_TERMS))
+def test_refused_pause_is_retried_only_by_an_admin(hub: Hub, consortium: ChainConsortium) -> None:
+    consortium.execute_action(CreateTask(terms=DEFAULT_TERMS))
     hub.step()
-    file = world.signed(Pause(task=1))
+    file = consortium.sign_action(Pause(task=1))
     hub.submit(file)
-    world.execute_action(Pause(task=1))
+    consortium.execute_action(Pause(task=1))
     assert hub.until(file, "refused").error == "TaskPaused"
-    world.execute_action(Unpause(task=1))
+    consortium.execute_action(Unpause(task=1))
     hub.step()
     assert [hub.submit(file), hub.submit(file, "admin")] == ["refused", "sending"]
     assert hub.request("DELETE", f"/v1/governance-actions/{file.action.digest}").status_code == 409
 
 
 def test_pending_actions_are_limited_with_room_reserved_for_admins(
-    hub: Hub, world: World, monkeypatch: pytest.MonkeyPatch
+    hub: Hub, consortium: ChainConsortium, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(actions, "MAX_ACTIONS", 4)
-    files = [world.signed(ADMIT, [A]) for _ in range(5)]
+    files = [consortium.sign_action(ADMIT, [A]) for _ in range(5)]
     assert [hub.submit(file) for file in files[:3]] == ["waiting", "waiting", "conflict"]
     assert [hub.submit(file, "admin") for file in files[2:]] == ["waiting", "waiting", "conflict"]
     assert hub.submit(files[2].signed(B)) == "sending"

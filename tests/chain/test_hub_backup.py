@@ -23,12 +23,12 @@ from orchestrator.identity.tables import PasskeyRecord, SessionRecord
 from orchestrator.identity.tokens import TokenService
 from orchestrator.worker.loop import Worker, build_worker
 from tests.chain.anvil import Anvil, running_anvil
+from tests.chain.consortium import OUTSIDER, ChainConsortium
 from tests.chain.hub_folder import COUNCIL, HubFolder
 from tests.chain.test_hub_init import Killed
-from tests.chain.world import World, wait_until
 from tests.support.backup_keys import RECIPIENT, write_identity
 from tests.support.databases import Databases
-from tests.support.orchestrator_rig import NETWORKS
+from tests.support.waiting import until
 
 ARTIFACT = b"an adapter"
 DIGEST = sha256_digest(ARTIFACT)
@@ -76,7 +76,7 @@ def anchor_all(hub: HubFolder, worker: Worker) -> int:
         with worker.outbox.database.read() as unit:
             return unit[AuditRepository].last().number == last_anchored(hub)
 
-    wait_until(is_anchored, "the anchors")
+    until(is_anchored)
     worker.outbox.run_once()
     return last_anchored(hub)
 
@@ -136,9 +136,8 @@ def test_backup_older_than_the_chain_restores_and_catches_up(
 
 def test_restore_does_not_revive_revoked_credentials(anvil: Anvil, tmp_path: Path) -> None:
     hub, backup = new_hub(tmp_path / "hub", anvil), tmp_path / "backup"
-    world, node = World(anvil, tmp_path, hub.settings.deployment(), ()), NETWORKS[0].address
-    anvil.give_gas(world.lane.sender)
-    world.execute_action(Admit(node=node, signer=node, group=1))
+    consortium, node = ChainConsortium(anvil, tmp_path, hub.settings.deployment()), OUTSIDER
+    consortium.execute_action(Admit(node=node, signer=node, group=1))
     hub.run("admin", "dashboard-link", "--user", "Ada", "--new-admin")
     with running_worker(hub) as worker:
         worker.indexer.run_once()
@@ -146,7 +145,7 @@ def test_restore_does_not_revive_revoked_credentials(anvil: Anvil, tmp_path: Pat
             require_not_dismissed(unit, node)
             unit.add(PasskeyRecord(1, "laptop", b"id", b"key", 0, 0))
     hub.run(*BACKUP, "--out", backup)
-    world.execute_action(Dismiss(node=node))
+    consortium.execute_action(Dismiss(node=node))
 
     report = str(hub.run(*restoring(tmp_path), backup, "--replace"))
     assert all(each in report for each in ("Ada", "dashboard-link"))

@@ -12,8 +12,8 @@ import pytest
 from deploy.hub import chain, doctor
 from deploy.hub.certificates import ensure_ca, ensure_certificate
 from tests.chain.anvil import Anvil, running_anvil
+from tests.chain.consortium import MEMBERS
 from tests.chain.hub_folder import COUNCIL, HubFolder
-from tests.chain.world import MEMBERS
 from tests.support.programs import require_program
 
 INIT = ("hub", "init")

@@ -22,13 +22,13 @@ from orchestrator.chain.ports import (
     RequestRound,
 )
 from tests.chain.anvil import Anvil
-from tests.chain.world import COUNCIL_KEYS, DEFAULT_TERMS, World
-from tests.support.lanes import sign_call
+from tests.chain.consortium import COUNCIL_KEYS, DEFAULT_TERMS, ChainConsortium
+from tests.support.lanes import sign_call, wait_for_receipt
 
 
 @pytest.fixture(scope="module")
-def world(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> World:
-    return World.build(anvil, tmp_path_factory.mktemp("lane"))
+def consortium(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> ChainConsortium:
+    return ChainConsortium.deploy(anvil, tmp_path_factory.mktemp("lane"))
 
 
 @pytest.fixture
@@ -40,18 +40,18 @@ def paused_mining(anvil: Anvil) -> Iterator[Callable[[], None]]:
     anvil.mine()
 
 
-def test_a_refused_call_names_the_custom_error(world: World) -> None:
-    lane = world.lane
-    node = next(iter(world.nodes))
-    task = world.create_task()
-    number = world.open_round(task)
+def test_a_refused_call_names_the_custom_error(consortium: ChainConsortium) -> None:
+    lane = consortium.lane
+    node = next(iter(consortium.nodes))
+    task = consortium.create_task()
+    number = consortium.open_round(task)
     commit = Commit(node=node, task=task, round=number, context="0x" + "00" * 16, commitment=ZERO_DIGEST)
     admit = Admit(node=node, signer=node, group=1)
     for call, reason in (
         (Advance(task), "NotDue"),
         (RequestRound(task), "RoundOpen"),
-        (ExecuteAction(world.signed(admit, COUNCIL_KEYS[:1])), "NotEnoughSignatures"),
-        (ExecuteAction(world.signed(admit)), "NodeKnown"),
+        (ExecuteAction(consortium.sign_action(admit, COUNCIL_KEYS[:1])), "NotEnoughSignatures"),
+        (ExecuteAction(consortium.sign_action(admit)), "NodeKnown"),
         (BookRound(task), "this deployment has no Treasury"),
         (RelayCommit(commit, "0x" + "11" * 65), "WrongPhase"),
     ):
@@ -60,10 +60,10 @@ def test_a_refused_call_names_the_custom_error(world: World) -> None:
         assert refusal.value.reason == reason
 
 
-def test_out_of_range_arguments_are_a_permanent_error(world: World) -> None:
+def test_out_of_range_arguments_are_a_permanent_error(consortium: ChainConsortium) -> None:
     for call in (Advance(1 << 64), RequestRound(-1)):
         with pytest.raises(ContractRevertError, match="do not fit"):
-            sign_call(world.lane, call, 0)
+            sign_call(consortium.lane, call, 0)
 
 
 @pytest.mark.parametrize(
@@ -76,10 +76,12 @@ def test_the_gas_margin_stays_within_what_chains_accept(
     assert choose_gas_limit(estimate, block_gas_limit) == expected
 
 
-def test_broadcasting_twice_is_harmless(world: World, paused_mining: Callable[[], None]) -> None:
-    lane = world.lane
-    before = world.tasks.functions.taskCount().call()
-    call = ExecuteAction(world.signed(CreateTask(terms=DEFAULT_TERMS)))
+def test_broadcasting_twice_is_harmless(
+    consortium: ChainConsortium, paused_mining: Callable[[], None]
+) -> None:
+    lane = consortium.lane
+    before = consortium.views.read(int, "Tasks", "taskCount")
+    call = ExecuteAction(consortium.sign_action(CreateTask(terms=DEFAULT_TERMS)))
     nonce = lane.next_nonce()
     transaction = sign_call(lane, call, nonce)
     lane.broadcast(transaction)
@@ -87,45 +89,50 @@ def test_broadcasting_twice_is_harmless(world: World, paused_mining: Callable[[]
     assert lane.receipt(transaction.hash) is None
     assert lane.next_nonce() == nonce
     paused_mining()
-    receipt = world.receipt(transaction)
+    receipt = wait_for_receipt(consortium.lane, transaction)
     assert receipt.succeeded
     assert receipt.transaction_hash == transaction.hash
     assert receipt.gas_used > 21_000
     lane.broadcast(transaction)
     assert lane.next_nonce() == nonce + 1
-    assert world.tasks.functions.taskCount().call() == before + 1
+    assert consortium.views.read(int, "Tasks", "taskCount") == before + 1
 
 
-def test_nonce_used_by_another_transaction_raises(world: World) -> None:
-    lane = world.lane
+def test_nonce_used_by_another_transaction_raises(consortium: ChainConsortium) -> None:
+    lane = consortium.lane
     nonce = lane.next_nonce()
-    late = sign_call(lane, ExecuteAction(world.signed(CreateTask(terms=DEFAULT_TERMS))), nonce)
-    first = sign_call(lane, ExecuteAction(world.signed(CreateTask(terms=DEFAULT_TERMS))), nonce)
+    late = sign_call(lane, ExecuteAction(consortium.sign_action(CreateTask(terms=DEFAULT_TERMS))), nonce)
+    first = sign_call(lane, ExecuteAction(consortium.sign_action(CreateTask(terms=DEFAULT_TERMS))), nonce)
     assert late.hash != first.hash
     lane.broadcast(first)
-    assert world.receipt(first).succeeded
+    assert wait_for_receipt(consortium.lane, first).succeeded
     with pytest.raises(NonceUsedError):
         lane.broadcast(late)
 
 
-def test_reverted_transaction_has_a_failed_receipt(world: World, paused_mining: Callable[[], None]) -> None:
-    call, nonce = ExecuteAction(world.signed(CreateTask(terms=DEFAULT_TERMS))), world.lane.next_nonce()
+def test_reverted_transaction_has_a_failed_receipt(
+    consortium: ChainConsortium, paused_mining: Callable[[], None]
+) -> None:
+    call, nonce = (
+        ExecuteAction(consortium.sign_action(CreateTask(terms=DEFAULT_TERMS))),
+        consortium.lane.next_nonce(),
+    )
     # Both pass gas estimation; the second reverts because the action is already executed.
-    both = [sign_call(world.lane, call, nonce + n) for n in range(2)]
+    both = [sign_call(consortium.lane, call, nonce + n) for n in range(2)]
     for transaction in both:
-        world.lane.broadcast(transaction)
+        consortium.lane.broadcast(transaction)
     paused_mining()
-    assert [world.receipt(transaction).succeeded for transaction in both] == [True, False]
+    assert [wait_for_receipt(consortium.lane, transaction).succeeded for transaction in both] == [True, False]
 
 
-def test_a_dead_or_foreign_endpoint_is_a_chain_error(world: World, tmp_path: Path) -> None:
+def test_a_dead_or_foreign_endpoint_is_a_chain_error(consortium: ChainConsortium, tmp_path: Path) -> None:
     key = tmp_path / "key"
     key.touch(mode=0o600)
     key.write_text("0x" + "12" * 32)
-    foreign = world.deployment.model_copy(update={"chain_id": 1})
+    foreign = consortium.deployment.model_copy(update={"chain_id": 1})
     for url, deployment, fragment in (
-        ("http://127.0.0.1:1", world.deployment, "failed"),
-        (world.anvil.rpc_url, foreign, "chain 31337"),
+        ("http://127.0.0.1:1", consortium.deployment, "failed"),
+        (consortium.anvil.rpc_url, foreign, "chain 31337"),
     ):
         lane = RpcTransactionLane(url, deployment, key)
         with pytest.raises(ChainError, match=fragment):
@@ -134,8 +141,8 @@ def test_a_dead_or_foreign_endpoint_is_a_chain_error(world: World, tmp_path: Pat
             lane.broadcast(SignedTransaction(hash="0x" + "00" * 32, raw=b"\x02", nonce=0, fees=Fees(1, 1)))
 
 
-def test_malformed_transaction_is_not_reported_as_a_used_nonce(world: World) -> None:
-    lane = world.lane
+def test_malformed_transaction_is_not_reported_as_a_used_nonce(consortium: ChainConsortium) -> None:
+    lane = consortium.lane
     garbage = SignedTransaction("0x" + "ab" * 32, b"\x02\x01", lane.next_nonce(), Fees(1, 1))
     with pytest.raises(ChainError) as refusal:
         lane.broadcast(garbage)

@@ -16,7 +16,7 @@ from orchestrator.audit.queries import AuditRepository
 from orchestrator.database import SqlDatabase
 from orchestrator.database.tables import ONLY_ROW, Lease
 from orchestrator.worker.indexer import Indexer
-from tests.chain.world import World
+from tests.chain.consortium import ChainConsortium
 from tests.support.databases import new_database, open_test_database
 from tests.support.orchestrator_double_rig import ClockDouble
 
@@ -26,21 +26,21 @@ runner = CliRunner()
 class Hub:
     """A hub's database that has read a chain, and its settings."""
 
-    def __init__(self, world: World, folder: Path) -> None:
+    def __init__(self, consortium: ChainConsortium, folder: Path) -> None:
         self.url = new_database(folder)
         self.file = folder / "hub.sqlite3"
         self.scratch = folder / "scratch"
         self.scratch.mkdir()
         self.database: SqlDatabase = open_test_database(self.url)
         deployment = folder / "deployment.json"
-        deployment.write_bytes(world.deployment.to_json())
+        deployment.write_bytes(consortium.deployment.to_json())
         self.environment = {
             "COLLEGIUM_DATABASE_URL": self.url,
-            "COLLEGIUM_RPC_URL": world.anvil.rpc_url,
+            "COLLEGIUM_RPC_URL": consortium.anvil.rpc_url,
             "COLLEGIUM_DEPLOYMENT_FILE": str(deployment),
             "COLLEGIUM_CONFIRMATIONS": "2",
         }
-        Indexer(self.database, world.reader, ClockDouble(), world.deployment.block, 2).run_once()
+        Indexer(self.database, consortium.reader, ClockDouble(), consortium.deployment.block, 2).run_once()
 
     def run(self, *arguments: str, **environment: str) -> tuple[int, dict[str, Any]]:
         """Run a command and return its exit code and JSON output."""
@@ -62,7 +62,7 @@ class Hub:
 
 
 @pytest.fixture
-def hub(played: World, tmp_path: Path) -> Iterator[Hub]:
+def hub(played: ChainConsortium, tmp_path: Path) -> Iterator[Hub]:
     hub = Hub(played, tmp_path)
     yield hub
     hub.database.close()

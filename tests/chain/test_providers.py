@@ -23,8 +23,8 @@ from orchestrator.chain.ports import ExecuteAction
 from orchestrator.chain.reader import RpcChainReader
 from orchestrator.chain.rpc_health.service import digest_blocks
 from tests.chain.anvil import RICH_KEYS
+from tests.chain.consortium import DEFAULT_TERMS, ChainConsortium
 from tests.chain.provider import KEY, MANY_QUIRKS, InjectedRpcError, Quirks, running_provider
-from tests.chain.world import DEFAULT_TERMS, World
 from tests.support.lanes import sign_call
 from tier_global.errors import NodeRefusalError
 from tier_global.rounds.chain_view import JsonRpcChainView
@@ -39,9 +39,9 @@ QUIRKS = {
 }
 
 
-def as_read(world: World, url: str) -> dict[str, object]:
+def as_read(consortium: ChainConsortium, url: str) -> dict[str, object]:
     """Return what each party reads, without log indices, which system logs can shift."""
-    at, reader = world.deployment, RpcChainReader(url, world.deployment)
+    at, reader = consortium.deployment, RpcChainReader(url, consortium.deployment)
     head, node = reader.head().number, JsonRpcChainView(url, at)
     with pytest.raises(NodeRefusalError, match="no task 99"):
         node.task(99)
@@ -50,13 +50,13 @@ def as_read(world: World, url: str) -> dict[str, object]:
         "event blocks": reader.find_event_blocks(at.block, head),
         "next block": (reader.is_due(1), reader.seats(1)),
         "block digests": digest_blocks(Rpc(url, timeout_s=60), at, range(at.block, at.block + 16)),
-        "node": (node.round(1, 1), node.approved_policy_digest(1, next(iter(world.nodes)))),
+        "node": (node.round(1, 1), node.approved_policy_digest(1, next(iter(consortium.nodes)))),
         "verifier": ChainSource(url, at).read_task(1),
     }
 
 
 @pytest.mark.parametrize("quirks", QUIRKS.values(), ids=QUIRKS)
-def test_all_parties_read_the_same_through_a_quirky_provider(played: World, quirks: Quirks) -> None:
+def test_all_parties_read_the_same_through_a_quirky_provider(played: ChainConsortium, quirks: Quirks) -> None:
     with running_provider(played.anvil.rpc_url, quirks) as provider:
         assert as_read(played, provider.url) == as_read(played, played.anvil.rpc_url)
         findings = check_provider(provider.url, played.deployment, for_hub=True)
@@ -65,7 +65,7 @@ def test_all_parties_read_the_same_through_a_quirky_provider(played: World, quir
 
 
 @pytest.mark.parametrize("form", ["geth", "besu", "nethermind", "hardhat"])
-def test_revert_reason_is_parsed_in_every_client_format(played: World, form: Any) -> None:
+def test_revert_reason_is_parsed_in_every_client_format(played: ChainConsortium, form: Any) -> None:
     with running_provider(played.anvil.rpc_url, Quirks(reverts_as=form)) as provider:
         rpc, data = Rpc(provider.url), calldata("Lens", "taskOf", 99)
         with pytest.raises(ContractRevertError, match="TaskUnknown"):
@@ -85,14 +85,16 @@ def test_provider_error_with_data_is_not_a_revert() -> None:
 @pytest.mark.parametrize(
     "quirks", [Quirks(base_fee="none"), Quirks(base_fee="zero"), MANY_QUIRKS], ids=["none", "zero", "no tip"]
 )
-def test_transactions_are_priced_and_replaced(played: World, quirks: Quirks, tmp_path: Path) -> None:
+def test_transactions_are_priced_and_replaced(
+    played: ChainConsortium, quirks: Quirks, tmp_path: Path
+) -> None:
     key = tmp_path / "key"
     key.touch(mode=0o600)
     key.write_text(RICH_KEYS[1])
     with played.anvil.rolled_back(), running_provider(played.anvil.rpc_url, quirks) as provider:
         lane = RpcTransactionLane(provider.url, played.deployment, key)
         first = sign_call(
-            lane, ExecuteAction(played.signed(CreateTask(terms=DEFAULT_TERMS))), lane.next_nonce()
+            lane, ExecuteAction(played.sign_action(CreateTask(terms=DEFAULT_TERMS))), lane.next_nonce()
         )
         assert lane.sign_replacement(first, first.fees) == first
         played.anvil.rpc("evm_setAutomine", False)
@@ -105,7 +107,9 @@ def test_transactions_are_priced_and_replaced(played: World, quirks: Quirks, tmp
         assert receipt.succeeded
 
 
-def test_learned_batch_limit_is_cached_until_its_ttl(played: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_learned_batch_limit_is_cached_until_its_ttl(
+    played: ChainConsortium, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with running_provider(played.anvil.rpc_url, Quirks(max_batch_size=2)) as provider:
         for kept_s, exchanges in ((600, 2), (0, 3)):
             monkeypatch.setattr(endpoint, "CAPABILITY_TTL_S", kept_s)
@@ -116,7 +120,7 @@ def test_learned_batch_limit_is_cached_until_its_ttl(played: World, monkeypatch:
             assert provider.exchanges - before == exchanges
 
 
-def test_single_failure_does_not_disable_the_pending_block(played: World) -> None:
+def test_single_failure_does_not_disable_the_pending_block(played: ChainConsortium) -> None:
     blocks: list[str] = []
 
     def fail_once(request: dict[str, Any], result: Any) -> Any:
@@ -130,13 +134,13 @@ def test_single_failure_does_not_disable_the_pending_block(played: World) -> Non
     assert blocks == ["pending", "pending"]
 
 
-def test_short_rate_limit_is_waited_out_without_duplicate_requests(played: World) -> None:
+def test_short_rate_limit_is_waited_out_without_duplicate_requests(played: ChainConsortium) -> None:
     with running_provider(played.anvil.rpc_url, Quirks(requests_per_second=5, retry_after=None)) as provider:
         assert len(Rpc(provider.url).headers(range(10))) == 10
     assert provider.requests_by_method == {"eth_getBlockByNumber": 10}
 
 
-def test_long_rate_limit_fails_fast_and_blocks_the_provider(played: World) -> None:
+def test_long_rate_limit_fails_fast_and_blocks_the_provider(played: ChainConsortium) -> None:
     with running_provider(
         played.anvil.rpc_url, Quirks(requests_per_second=0, retry_after="3600")
     ) as provider:
@@ -157,7 +161,7 @@ def test_long_rate_limit_fails_fast_and_blocks_the_provider(played: World) -> No
     ],
 )
 def test_api_key_in_the_url_is_never_shown(
-    played: World, address: str, caplog: pytest.LogCaptureFixture
+    played: ChainConsortium, address: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.DEBUG)
     with running_provider(
@@ -171,7 +175,7 @@ def test_api_key_in_the_url_is_never_shown(
     assert KEY not in "".join([*traceback.format_exception(failure.value), finding.detail, caplog.text])
 
 
-def test_wrong_api_key_is_reported(played: World) -> None:
+def test_wrong_api_key_is_reported(played: ChainConsortium) -> None:
     with (
         running_provider(played.anvil.rpc_url, Quirks(requires_key=True)) as provider,
         pytest.raises(RpcRejectedError, match="API key"),
@@ -179,7 +183,7 @@ def test_wrong_api_key_is_reported(played: World) -> None:
         Rpc(provider.url.replace(KEY, "another")).head()
 
 
-def test_provider_check_reports_missing_capabilities(played: World) -> None:
+def test_provider_check_reports_missing_capabilities(played: ChainConsortium) -> None:
     def without_bloom(request: dict[str, Any], result: Any) -> Any:
         return result | {"logsBloom": "0x00"} if request["method"] == "eth_getBlockByNumber" else result
 
@@ -203,13 +207,13 @@ def test_provider_check_reports_missing_capabilities(played: World) -> None:
             assert not_ok(provider.url) == {"logs": "failed"}
 
 
-def test_contract_creation_is_estimated_without_a_recipient(played: World) -> None:
+def test_contract_creation_is_estimated_without_a_recipient(played: ChainConsortium) -> None:
     with running_provider(played.anvil.rpc_url) as provider:
         (gas,) = Rpc(provider.url).estimate_gas([{"to": None, "data": "0x00"}])
     assert isinstance(gas, int)
 
 
-def test_log_search_finds_the_same_blocks_as_reading_all(played: World) -> None:
+def test_log_search_finds_the_same_blocks_as_reading_all(played: ChainConsortium) -> None:
     span = played.deployment.block, played.reader.head().number
     assert played.reader.find_event_blocks(*span) == {
         each.block_number for each in played.reader.events(*span)

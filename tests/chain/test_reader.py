@@ -11,20 +11,19 @@ from contracts.protocol.events import EventDecoder
 from contracts.protocol.phase import Phase
 from orchestrator.chain import ports as chain
 from orchestrator.chain.reader import RpcChainReader
-from tests.chain.driver import FUNDER, ChainDriver
+from tests.chain.consortium import PHASE_S, ChainConsortium
 from tests.chain.provider import InjectedRpcError, tampering_proxy
-from tests.chain.world import World
 
 
-def all_events(world: World) -> list[chain.IndexedEvent]:
-    return list(world.reader.events(world.deployment.block, world.reader.head().number))
+def all_events(consortium: ChainConsortium) -> list[chain.IndexedEvent]:
+    return list(consortium.reader.events(consortium.deployment.block, consortium.reader.head().number))
 
 
 def of_type(found: list[chain.IndexedEvent], kind: type[Any]) -> list[Any]:
     return [e.event for e in found if isinstance(e.event, kind)]
 
 
-def test_all_events_of_a_task_are_typed_and_in_order(played: World) -> None:
+def test_all_events_of_a_task_are_typed_and_in_order(played: ChainConsortium) -> None:
     found = all_events(played)
     positions = [(e.block_number, e.log_index) for e in found]
     assert positions == sorted(positions)
@@ -37,19 +36,19 @@ def test_all_events_of_a_task_are_typed_and_in_order(played: World) -> None:
     }
     assert {kind: len(of_type(found, kind)) for kind in expected} == expected
 
-    view = played.view(1, 1)
+    view = played.views.round(1, 1)
     (requested, *_), (drawn, *_) = of_type(found, events.RoundRequested), of_type(found, events.Drawn)
-    assert requested.seats == tuple(view.seats)
-    assert (drawn.proposers, drawn.voters) == (tuple(view.proposers), tuple(view.voters))
-    assert drawn.seed == "0x" + view.seed.hex()
+    assert requested.seats == view.seats
+    assert (drawn.proposers, drawn.voters) == (view.proposers, view.voters)
+    assert drawn.seed == view.seed
     assert played.reader.block(requested.seed_block).hash == drawn.seed
 
     revealed = of_type(found, events.Revealed)[0]
     vote = next(v for v in view.votes if v.node == revealed.node)
-    assert revealed.scores_micronats == tuple(vote.scores)
+    assert revealed.scores_micronats == vote.scores_micronats
     tallied = of_type(found, events.Tallied)[0]
     assert tallied.nodes == tuple(p.node for p in view.proposals)
-    assert tallied.effects_micronats == tuple(p.effectMicronats for p in view.proposals)
+    assert tallied.effects_micronats == tuple(p.effect_micronats for p in view.proposals)
     assert [e.phase for e in of_type(found, events.RoundClosed)] == [
         Phase.FINAL,
         Phase.REJECTED,
@@ -59,28 +58,30 @@ def test_all_events_of_a_task_are_typed_and_in_order(played: World) -> None:
     assert of_type(found, events.TaskCreated)[0].terms == played.views.task(1).terms
 
 
-def test_relay_skipped_events_are_not_fetched(make_driver: Callable[[], ChainDriver]) -> None:
+def test_relay_skipped_events_are_not_fetched(make_consortium: Callable[[], ChainConsortium]) -> None:
     """At 4,000 gas each, a few blocks of these events could hold the hub's write lock for 30 s."""
-    driver = make_driver()
+    consortium = make_consortium(groups=())
     nonsense = keccak(text="commit((address,uint64,uint32,bytes16,bytes32),bytes)")[:4]
-    before = driver.block()
-    driver.rounds("relay", (nonsense,) * 50, sender=FUNDER)
-    at = {"fromBlock": hex(before + 1), "toBlock": "latest", "address": driver.deployment.rounds}
-    assert len(driver.rpc("eth_getLogs", at)) == 50
-    assert not RpcChainReader(driver.anvil.rpc_url, driver.deployment).events(before + 1, driver.block())
-    assert not driver.rpc(
-        "eth_getLogs", at | {"topics": [EventDecoder(driver.deployment).state_changing_topics]}
+    before = consortium.anvil.head()
+    consortium.send("Rounds", "relay", (nonsense,) * 50)
+    at = {"fromBlock": hex(before + 1), "toBlock": "latest", "address": consortium.deployment.rounds}
+    assert len(consortium.anvil.rpc("eth_getLogs", at)) == 50
+    assert not RpcChainReader(consortium.anvil.rpc_url, consortium.deployment).events(
+        before + 1, consortium.anvil.head()
+    )
+    assert not consortium.anvil.rpc(
+        "eth_getLogs", at | {"topics": [EventDecoder(consortium.deployment).state_changing_topics]}
     )
 
 
-def test_blocks_link_by_hash(played: World) -> None:
+def test_blocks_link_by_hash(played: ChainConsortium) -> None:
     head = played.reader.head()
     before = played.reader.block(head.number - 1)
     assert head.parent_hash == before.hash
     assert head.timestamp_unix_s >= before.timestamp_unix_s
 
 
-def test_a_block_that_is_not_there_is_an_error_and_not_empty(played: World) -> None:
+def test_a_block_that_is_not_there_is_an_error_and_not_empty(played: ChainConsortium) -> None:
     beyond = played.reader.head().number + 1
     with pytest.raises(chain.ChainError, match=f"know block {beyond}"):
         played.reader.events(1, beyond)
@@ -88,7 +89,7 @@ def test_a_block_that_is_not_there_is_an_error_and_not_empty(played: World) -> N
         played.reader.block(beyond)
 
 
-def test_a_lagging_node_behind_a_balancer_is_an_error_and_not_empty(played: World) -> None:
+def test_a_lagging_node_behind_a_balancer_is_an_error_and_not_empty(played: ChainConsortium) -> None:
     """Headers come from one node; the one that is asked for the logs does not know the block yet."""
 
     def alter(request: dict[str, Any], result: Any) -> Any:
@@ -105,7 +106,7 @@ def test_a_lagging_node_behind_a_balancer_is_an_error_and_not_empty(played: Worl
             reader.events(played.deployment.block, played.reader.head().number)
 
 
-def test_a_chain_that_changes_while_it_is_read_is_an_error(played: World) -> None:
+def test_a_chain_that_changes_while_it_is_read_is_an_error(played: ChainConsortium) -> None:
     number = hex(played.deployment.block + 2)
 
     def alter(request: dict[str, Any], result: Any) -> Any:
@@ -119,17 +120,17 @@ def test_a_chain_that_changes_while_it_is_read_is_an_error(played: World) -> Non
             reader.events(played.deployment.block, played.reader.head().number)
 
 
-def test_is_due_and_seats_follow_the_chain(make_world: Callable[..., World]) -> None:
-    world = make_world(groups=(1, 2, 2))
-    task = world.create_task()
-    assert sorted(world.nodes[node].group for node in world.reader.seats(task)) == [1, 2]
-    assert not world.reader.is_due(task)
-    number = world.open_round(task)
-    assert not world.reader.is_due(task)
-    world.anvil.pass_time(1_001)
-    assert world.reader.is_due(task)
-    world.close_phase(task)
-    assert world.phase(task, number) is Phase.ABORTED
+def test_is_due_and_seats_follow_the_chain(make_consortium: Callable[..., ChainConsortium]) -> None:
+    consortium = make_consortium(groups=(1, 2, 2))
+    task = consortium.create_task()
+    assert sorted(consortium.nodes[node].group for node in consortium.reader.seats(task)) == [1, 2]
+    assert not consortium.reader.is_due(task)
+    number = consortium.open_round(task)
+    assert not consortium.reader.is_due(task)
+    consortium.anvil.pass_time(PHASE_S + 1)
+    assert consortium.reader.is_due(task)
+    consortium.close_phase(task)
+    assert consortium.phase(task, number) is Phase.ABORTED
 
 
 def drop_a_log(logs: list[Any]) -> None:
@@ -153,7 +154,9 @@ def hide_all(logs: list[Any]) -> None:
 
 
 @pytest.mark.parametrize("lie", [drop_a_log, drop_a_log_in_front, name_another_node, invent_a_log, hide_all])
-def test_logs_that_contradict_the_header_are_noticed(played: World, lie: Callable[[list[Any]], None]) -> None:
+def test_logs_that_contradict_the_header_are_noticed(
+    played: ChainConsortium, lie: Callable[[list[Any]], None]
+) -> None:
     def alter(request: dict[str, Any], result: Any) -> Any:
         if request["method"] == "eth_getLogs" and result:
             lie(result)
@@ -165,7 +168,7 @@ def test_logs_that_contradict_the_header_are_noticed(played: World, lie: Callabl
             reader.events(played.deployment.block, played.reader.head().number)
 
 
-def test_block_range_is_linked_and_a_missing_block_is_an_error(played: World) -> None:
+def test_block_range_is_linked_and_a_missing_block_is_an_error(played: ChainConsortium) -> None:
     head = played.reader.head()
     blocks = played.reader.blocks(1, head.number)
     assert [block.number for block in blocks] == list(range(1, head.number + 1))

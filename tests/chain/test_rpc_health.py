@@ -14,8 +14,8 @@ from orchestrator.chain.rpc_health.assessment import EndpointProbe, assess_endpo
 from orchestrator.chain.rpc_health.service import CHECK_INTERVAL_S, RpcHealthCheck
 from orchestrator.chain.rpc_health.tables import EndpointHealth, load_endpoint_health
 from orchestrator.database import SqlDatabase
+from tests.chain.consortium import ChainConsortium
 from tests.chain.provider import InjectedRpcError, tampering_proxy
-from tests.chain.world import World
 from tests.support.databases import Databases, open_test_database
 
 NOWHERE = "http://127.0.0.1:1"
@@ -60,19 +60,19 @@ def database(tmp_path: Path, databases: Databases) -> Iterator[SqlDatabase]:
 
 @pytest.fixture(autouse=True)
 def _all_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The world is shared: other tests may have made many empty blocks after its events."""
+    """The consortium is shared: other tests may have made many empty blocks after its events."""
     monkeypatch.setattr("orchestrator.chain.rpc_health.service._MAX_BLOCKS", 100_000)
     monkeypatch.setattr("orchestrator.chain.rpc_health.service._TIMEOUT_S", 5)
 
 
-def watch_over(database: SqlDatabase, world: World, *urls: str) -> Watch:
+def watch_over(database: SqlDatabase, consortium: ChainConsortium, *urls: str) -> Watch:
     clock, avoided = Clock(), list[str]()
 
     class Pool(EndpointPool):
         def avoid(self, names: Any) -> None:
             avoided[:] = names
 
-    service = RpcHealthCheck(database, clock, Pool(urls), world.deployment, CONFIRMATIONS)
+    service = RpcHealthCheck(database, clock, Pool(urls), consortium.deployment, CONFIRMATIONS)
     return Watch(service, database, clock, avoided)
 
 
@@ -127,7 +127,7 @@ def honest(request: dict[str, Any], result: Any) -> Any:
     ],
 )
 def test_lagging_or_lying_endpoint_is_reported(
-    played: World,
+    played: ChainConsortium,
     database: SqlDatabase,
     caplog: pytest.LogCaptureFixture,
     alter: Alter,
@@ -151,7 +151,7 @@ def test_lagging_or_lying_endpoint_is_reported(
     assert (len(not_ready), len(warnings)) == ((2, 0) if is_disputed else (0, 1))
 
 
-def test_dispute_is_rechecked_until_it_is_resolved(played: World, database: SqlDatabase) -> None:
+def test_dispute_is_rechecked_until_it_is_resolved(played: ChainConsortium, database: SqlDatabase) -> None:
     url, alters = played.anvil.rpc_url, [other_hash]
     with tampering_proxy(url, lambda request, result: alters[0](request, result)) as tampered:
         watch = watch_over(database, played, url, tampered)
@@ -161,7 +161,7 @@ def test_dispute_is_rechecked_until_it_is_resolved(played: World, database: SqlD
         assert [verdict.fault for verdict in watch.check()] == [None, None]
 
 
-def test_checks_run_only_once_per_interval(played: World, database: SqlDatabase) -> None:
+def test_checks_run_only_once_per_interval(played: ChainConsortium, database: SqlDatabase) -> None:
     methods: list[str] = []
 
     def count(request: dict[str, Any], result: Any) -> Any:
@@ -181,7 +181,7 @@ def test_checks_run_only_once_per_interval(played: World, database: SqlDatabase)
         assert len(methods) > seen, "a clock that was set back does not stop it"
 
 
-def test_endpoint_that_returns_null_fails_over(played: World) -> None:
+def test_endpoint_that_returns_null_fails_over(played: ChainConsortium) -> None:
     url, head = played.anvil.rpc_url, played.reader.head().number
     with tampering_proxy(url, null_logs) as tampered:
         events = RpcChainReader(EndpointPool((tampered, url)), played.deployment).events(0, head)
@@ -192,7 +192,7 @@ def test_endpoint_that_returns_null_fails_over(played: World) -> None:
 
 
 @pytest.mark.parametrize("alter", [silent, other_chain])
-def test_failing_endpoint_fails_over(played: World, alter: Alter) -> None:
+def test_failing_endpoint_fails_over(played: ChainConsortium, alter: Alter) -> None:
     url = played.anvil.rpc_url
     with tampering_proxy(url, alter) as tampered:
         for urls in ((NOWHERE, url), (url, NOWHERE)):
@@ -204,7 +204,7 @@ def test_failing_endpoint_fails_over(played: World, alter: Alter) -> None:
             RpcChainReader(EndpointPool((tampered, NOWHERE)), played.deployment).head()
 
 
-def test_avoided_endpoint_is_tried_last(played: World) -> None:
+def test_avoided_endpoint_is_tried_last(played: ChainConsortium) -> None:
     methods: list[str] = []
 
     def count(request: dict[str, Any], result: Any) -> Any:

@@ -4,11 +4,9 @@ import os
 import re
 import subprocess
 
-from eth_utils.crypto import keccak
-
-from contracts.protocol.signatures import derive_address
-from tests.chain.driver import FOUNDERS
-from tests.chain.history import ChainHistory
+from tests.chain.consortium import MEMBERS
+from tests.chain.history import GROUPS, ChainHistory
+from tests.chain.scripted_nodes import create_nodes
 from tests.support.paths import REPOSITORY
 
 DOCUMENT = REPOSITORY / "docs/how-to/validators.md"
@@ -17,13 +15,13 @@ FOUNDRY = REPOSITORY / "contracts" / "evm" / "node_modules" / ".bin"
 
 def test_every_command_of_the_document_works(history: ChainHistory) -> None:
     blocks = re.findall(r"^```sh\n(.*?)^```$", DOCUMENT.read_text(), flags=re.MULTILINE | re.DOTALL)
-    at = history.driver.deployment
+    at = history.consortium.deployment
     # Use the binary directly: npm's launcher starts Node for every call and always exits with 0.
     (cast,) = FOUNDRY.parent.glob("@foundry-rs/cast-*/bin/cast")
     environment = {
         **os.environ,
         "PATH": f"{cast.parent}:{os.environ['PATH']}",
-        "ETH_RPC_URL": history.driver.anvil.rpc_url,
+        "ETH_RPC_URL": history.consortium.anvil.rpc_url,
         "COUNCIL": at.council,
         "REGISTRY": at.registry,
         "TASKS": at.tasks,
@@ -42,9 +40,10 @@ def test_every_command_of_the_document_works(history: ChainHistory) -> None:
         check=False,
     )
     assert done.returncode == 0, done.stdout[-2_000:] + done.stderr
-    view = history.driver.view(history.task, history.refused)
+    view = history.consortium.views.round(history.task, history.refused)
     proposer = view.proposers[0]
-    first_key = keccak(history.driver.account_keys[proposer])
+    # The history may have rotated its key later.
+    signer = next(each.signer for each in create_nodes(GROUPS) if each.address == proposer)
     for sentence in (
         view.proposals[0].adapter_digest,
         "the contracts name each other",
@@ -53,7 +52,7 @@ def test_every_command_of_the_document_works(history: ChainHistory) -> None:
         f"{proposer} opened what it had sealed",
         f"{view.voters[0]} revealed what it had committed to",
         "the context of Training binds the draw",
-        f"{proposer} proposed, signed by {derive_address(first_key)}".lower(),
-        *(f"{history.driver.nodes[0]} was admitted by {derive_address(key)}".lower() for key in FOUNDERS[:2]),
+        f"{proposer} proposed, signed by {signer}".lower(),
+        *(f"{history.consortium.addresses[0]} was admitted by {member}".lower() for member in MEMBERS[:2]),
     ):
         assert sentence in done.stdout

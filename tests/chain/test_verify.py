@@ -35,32 +35,36 @@ from contracts.protocol.governance_actions import VoidRound
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Fault, Standing
 from contracts.protocol.terms import DAY_S
-from tests.chain import driver as driver_module
 from tests.chain import mutations
-from tests.chain.driver import APPEAL_S, COUNCIL_LINE, FUNDER, PHASE_S, ChainDriver, RoundScript
+from tests.chain.consortium import APPEAL_S, COUNCIL_LINE, OUTSIDER, PHASE_S, ChainConsortium
 from tests.chain.expected_findings import HARMLESS, is_expected_finding
 from tests.chain.history import ChainHistory
+from tests.chain.scripted_nodes import RoundScript, build_adapter, build_report, build_spec
 
 PINNED = parse_signers(COUNCIL_LINE)
 
 
-def verify(driver: ChainDriver, task: int, *rpc_urls: str, signers: PinnedSigners | None = PINNED) -> Verdict:
-    urls = rpc_urls or (driver.anvil.rpc_url,)
-    return verify_task(urls, FolderArtifactSource(driver.artifacts), driver.deployment, task, signers)
+def verify(
+    consortium: ChainConsortium, task: int, *rpc_urls: str, signers: PinnedSigners | None = PINNED
+) -> Verdict:
+    urls = rpc_urls or (consortium.anvil.rpc_url,)
+    return verify_task(
+        urls, FolderArtifactSource(consortium.artifacts.folder), consortium.deployment, task, signers
+    )
 
 
-def read_facts(driver: ChainDriver, task: int) -> TaskFacts:
-    return ChainSource(driver.anvil.rpc_url, driver.deployment).read_task(task)
+def read_facts(consortium: ChainConsortium, task: int) -> TaskFacts:
+    return ChainSource(consortium.anvil.rpc_url, consortium.deployment).read_task(task)
 
 
 @pytest.fixture(scope="module")
 def honest(history: ChainHistory) -> TaskFacts:
     """The facts of the history's first task."""
-    return read_facts(history.driver, history.task)
+    return read_facts(history.consortium, history.task)
 
 
-def find_wrong_fact(driver: ChainDriver, facts: TaskFacts) -> WrongFact:
-    wrong = verify_facts(facts, FolderArtifactSource(driver.artifacts), signers=PINNED).wrong
+def find_wrong_fact(consortium: ChainConsortium, facts: TaskFacts) -> WrongFact:
+    wrong = verify_facts(facts, FolderArtifactSource(consortium.artifacts.folder), signers=PINNED).wrong
     assert wrong is not None
     return wrong
 
@@ -90,7 +94,7 @@ def flip_one_byte(path: Path) -> bytes:
 
 
 def test_history_with_every_kind_of_event_verifies(history: ChainHistory, honest: TaskFacts) -> None:
-    verdict = verify(history.driver, history.task)
+    verdict = verify(history.consortium, history.task)
     assert (verdict.wrong, verdict.notes) == (None, ())
     assert verdict.rounds == tuple(honest.rounds.values())
     assert [view.phase.label for view in verdict.rounds] == [
@@ -106,64 +110,73 @@ def test_history_with_every_kind_of_event_verifies(history: ChainHistory, honest
     assert verdict.signatures == sum(
         isinstance(e.event, SignedEvent) and applies_to_task(e.event, history.task) for e in honest.events
     )
-    other = verify(history.driver, history.other_task)
+    other = verify(history.consortium, history.other_task)
     assert (other.wrong, other.notes, len(other.rounds)) == (None, (), 6)
 
 
 def test_gate_other_than_the_treasury_counts_as_unchecked(history: ChainHistory) -> None:
-    driver, without = history.driver, history.driver.deployment.model_copy(update={"treasury": None})
+    consortium, without = (
+        history.consortium,
+        history.consortium.deployment.model_copy(update={"treasury": None}),
+    )
     verdict = verify_task(
-        [driver.anvil.rpc_url], FolderArtifactSource(driver.artifacts), without, history.task, PINNED
+        [consortium.anvil.rpc_url],
+        FolderArtifactSource(consortium.artifacts.folder),
+        without,
+        history.task,
+        PINNED,
     )
     assert (verdict.wrong, verdict.facts_unchecked) == (None, 1)
-    assert f"the gate {driver.deployment.treasury}" in verdict.notes[0]
+    assert f"the gate {consortium.deployment.treasury}" in verdict.notes[0]
 
 
 def test_open_round_with_two_seats_verifies_in_every_phase(
-    make_driver: Callable[..., ChainDriver],
+    make_consortium: Callable[..., ChainConsortium],
 ) -> None:
-    driver = make_driver(groups=(1, 2))
-    task = driver.create_task(rounds=1)
-    number = driver.request_round(task)
-    driver.rpc("evm_mine")
+    consortium = make_consortium(groups=(1, 2))
+    task = consortium.create_task(rounds=1)
+    consortium.request_round(task)
+    consortium.anvil.mine()
     for phase in map(Phase, range(Phase.REQUESTED, Phase.FINAL + 1)):
-        verdict = verify(driver, task)
+        verdict = verify(consortium, task)
         assert (verdict.wrong, verdict.rounds[-1].phase) == (None, phase)
         if Phase.REQUESTED < phase < Phase.FINAL:
-            driver.submit_phase(task, number, RoundScript())
-            assert verify(driver, task).wrong is None
+            consortium.submit_phase(task)
+            assert verify(consortium, task).wrong is None
         if not phase.closed:
-            driver.rounds("advance", task)
+            consortium.advance(task)
 
 
-def test_an_early_stop_verifies_and_cannot_be_hidden(make_driver: Callable[..., ChainDriver]) -> None:
-    driver = make_driver()
-    task = driver.create_task(rounds=5, early_stopping_rounds=2, min_improvement_micronats=50_001)
-    for script in (RoundScript(), RoundScript(harmful=frozenset(driver.nodes))):
-        driver.play(task, driver.open_round(task), script)
-    facts = read_facts(driver, task)
+def test_an_early_stop_verifies_and_cannot_be_hidden(make_consortium: Callable[..., ChainConsortium]) -> None:
+    consortium = make_consortium()
+    task = consortium.create_task(rounds=5, early_stopping_rounds=2, min_improvement_micronats=50_001)
+    for script in (RoundScript(), RoundScript(harmful=consortium.nodes)):
+        consortium.play_round(task, script)
+    facts = read_facts(consortium, task)
     assert facts.view.is_over
-    assert verify(driver, task).wrong is None
+    assert verify(consortium, task).wrong is None
     hidden = mutations.with_events(facts, mutations.find_event(facts, TaskStoppedEarly))
-    assert "TaskStoppedEarly" in find_wrong_fact(driver, hidden).message
+    assert "TaskStoppedEarly" in find_wrong_fact(consortium, hidden).message
 
 
-def test_a_forged_model_is_wrong_until_the_council_voids_it(make_driver: Callable[..., ChainDriver]) -> None:
-    driver = make_driver()
-    task = driver.create_task(rounds=5)
-    forged = driver.store(driver_module.adapter_file(7))
-    driver.play(task, driver.open_round(task), RoundScript(attested=dict.fromkeys(driver.nodes[:2], forged)))
-    driver.play(task, driver.open_round(task), RoundScript())
-    driver.play(task, driver.open_round(task), RoundScript(), until=Phase.ATTESTING)
-    facts = read_facts(driver, task)
-    assert find_wrong_fact(driver, facts).found == forged
+def test_a_forged_model_is_wrong_until_the_council_voids_it(
+    make_consortium: Callable[..., ChainConsortium],
+) -> None:
+    consortium = make_consortium()
+    task = consortium.create_task(rounds=5)
+    forged = consortium.artifacts.store(build_adapter(7))
+    consortium.play_round(task, RoundScript(attested=dict.fromkeys(consortium.addresses[:2], forged)))
+    consortium.play_round(task)
+    consortium.play_round(task, until=Phase.ATTESTING)
+    facts = read_facts(consortium, task)
+    assert find_wrong_fact(consortium, facts).found == forged
     claimed = replace(facts, rounds={**facts.rounds, 1: replace(facts.rounds[1], is_voided=True)})
-    assert find_wrong_fact(driver, claimed).fact == "Lens.roundOf.is_voided"
+    assert find_wrong_fact(consortium, claimed).fact == "Lens.roundOf.is_voided"
 
-    driver.execute_action(VoidRound(task=task, round=1))
-    driver.path(forged).unlink()
-    driver.play(task, driver.open_round(task), RoundScript())
-    verdict = verify(driver, task)
+    consortium.execute_action(VoidRound(task=task, round=1))
+    consortium.artifacts.path(forged).unlink()
+    consortium.play_round(task)
+    verdict = verify(consortium, task)
     assert verdict.wrong is None
     assert forged in verdict.notes[0]
     assert [view.is_voided for view in verdict.rounds] == [True, True, False, False]
@@ -171,24 +184,24 @@ def test_a_forged_model_is_wrong_until_the_council_voids_it(make_driver: Callabl
 
 
 def test_a_round_without_most_proposals_verifies_if_they_are_a_minority_of_the_seats(
-    make_driver: Callable[..., ChainDriver],
+    make_consortium: Callable[..., ChainConsortium],
 ) -> None:
-    driver = make_driver(groups=range(1, 8))
-    task = driver.create_task(rounds=1, proposers=5)
-    number = driver.open_round(task)
-    driver.play(
-        task, number, RoundScript(silent_proposers=frozenset(driver.view(task, number).proposers[:3]))
+    consortium = make_consortium(groups=range(1, 8))
+    task = consortium.create_task(rounds=1, proposers=5)
+    number = consortium.open_round(task)
+    consortium.play_round(
+        task, RoundScript(silent_proposers=consortium.views.round(task, number).proposers[:3])
     )
-    verdict = verify(driver, task)
+    verdict = verify(consortium, task)
     assert (verdict.wrong, verdict.rounds[0].phase) == (None, Phase.FINAL)
 
 
-def test_rounds_without_a_quorum_are_ok(make_driver: Callable[..., ChainDriver]) -> None:
-    driver = make_driver()
-    task = driver.create_task(rounds=2)
+def test_rounds_without_a_quorum_are_ok(make_consortium: Callable[..., ChainConsortium]) -> None:
+    consortium = make_consortium()
+    task = consortium.create_task(rounds=2)
     majority, at_odds = (
-        frozenset(driver.nodes[:2]),
-        {node: sha256_digest(node.encode()) for node in driver.nodes},
+        consortium.addresses[:2],
+        {node: sha256_digest(node.encode()) for node in consortium.nodes},
     )
     unproposed = RoundScript(silent_proposers=majority)
     for script in (
@@ -197,19 +210,19 @@ def test_rounds_without_a_quorum_are_ok(make_driver: Callable[..., ChainDriver])
         RoundScript(attested=at_odds),
         unproposed,
     ):
-        driver.play(task, driver.open_round(task), script)
-    verdict = verify(driver, task)
+        consortium.play_round(task, script)
+    verdict = verify(consortium, task)
     assert verdict.wrong is None
     assert [view.phase.label for view in verdict.rounds] == ["aborted"] * 4
 
 
-def test_weights_are_recomputed(make_driver: Callable[[], ChainDriver]) -> None:
-    driver = make_driver()
-    spec = {"aggregation": {"rule": "weighted_mean"}}
-    task = driver.create_task(rounds=3, spec=spec)
+def test_weights_are_recomputed(make_consortium: Callable[[], ChainConsortium]) -> None:
+    consortium = make_consortium()
+    spec = build_spec(aggregation={"rule": "weighted_mean"})
+    task = consortium.create_task(spec, rounds=3)
     for _ in range(2):
-        driver.play(task, driver.open_round(task), RoundScript())
-    verdict = verify(driver, task)
+        consortium.play_round(task)
+    verdict = verify(consortium, task)
     assert verdict.ok, verdict.wrong
     assert [checked.phase.label for checked in verdict.rounds] == ["final", "final"]
 
@@ -218,11 +231,11 @@ def test_weights_are_recomputed(make_driver: Callable[[], ChainDriver]) -> None:
 
 
 def test_one_changed_byte_of_any_artifact_is_reported(history: ChainHistory, honest: TaskFacts) -> None:
-    driver = history.driver
-    final = driver.view(history.task, history.final)
-    terms = driver.views.task(history.task).terms
+    consortium = history.consortium
+    final = consortium.views.round(history.task, history.final)
+    terms = consortium.views.task(history.task).terms
     reporter = final.proposers[0]
-    report = sha256_digest(f"report of {reporter} for {history.task}/{history.final}".encode())
+    report = sha256_digest(build_report(reporter, history.task, history.final))
     accepted = [
         (proposal.adapter_digest, "the digest of the accepted adapter", history.final, proposal.node)
         for proposal in final.proposals
@@ -234,31 +247,31 @@ def test_one_changed_byte_of_any_artifact_is_reported(history: ChainHistory, hon
         (report, "the digest of the report", history.final, reporter),
         (final.aggregate_digest, "the digest of the aggregate's artifact", history.final, None),
     ):
-        path = driver.path(digest)
+        path = consortium.artifacts.path(digest)
         forged = flip_one_byte(path)
         with changed(path, forged):
-            wrong = find_wrong_fact(driver, honest)
+            wrong = find_wrong_fact(consortium, honest)
         assert (wrong.fact, wrong.round, wrong.node) == (fact, number, node)
         assert (wrong.expected, wrong.found) == (digest, sha256_digest(forged))
 
 
 def test_a_missing_or_larger_accepted_adapter_is_reported(history: ChainHistory) -> None:
-    proposal = history.driver.view(history.task, history.final).proposals[0]
-    path = history.driver.path(proposal.adapter_digest)
+    proposal = history.consortium.views.round(history.task, history.final).proposals[0]
+    path = history.consortium.artifacts.path(proposal.adapter_digest)
     larger = path.read_bytes() + b"\0"
     for data, found in ((None, "missing"), (larger, sha256_digest(larger))):
         with changed(path, data):
-            wrong = verify(history.driver, history.task).wrong
+            wrong = verify(history.consortium, history.task).wrong
         assert wrong is not None
         assert (wrong.round, wrong.node, wrong.found) == (history.final, proposal.node, found)
         assert wrong.suspect is Suspect.STORE
 
 
 def test_a_missing_report_is_counted_as_not_checked(history: ChainHistory) -> None:
-    reporter = history.driver.view(history.task, history.final).proposers[0]
-    report = sha256_digest(f"report of {reporter} for {history.task}/{history.final}".encode())
-    with changed(history.driver.path(report), None):
-        verdict = verify(history.driver, history.task)
+    reporter = history.consortium.views.round(history.task, history.final).proposers[0]
+    report = sha256_digest(build_report(reporter, history.task, history.final))
+    with changed(history.consortium.artifacts.path(report), None):
+        verdict = verify(history.consortium, history.task)
     assert verdict.ok
     assert verdict.facts_unchecked == 1
     (note,) = verdict.notes
@@ -266,90 +279,92 @@ def test_a_missing_report_is_counted_as_not_checked(history: ChainHistory) -> No
 
 
 def test_an_adapter_that_was_not_accepted_is_checked_if_it_is_there(history: ChainHistory) -> None:
-    view = history.driver.view(history.task, history.faulty)
+    view = history.consortium.views.round(history.task, history.faulty)
     (broken,) = [proposal for proposal in view.proposals if proposal.standing is Standing.BROKEN]
-    path = history.driver.path(broken.adapter_digest)
+    path = history.consortium.artifacts.path(broken.adapter_digest)
     fact = "the adapter that was not accepted"
     for data in (path.read_bytes() + b"\0", path.read_bytes() + bytes(10_000), b""):
         with changed(path, data):
-            wrong = verify(history.driver, history.task).wrong
+            wrong = verify(history.consortium, history.task).wrong
         assert wrong is not None
         assert (wrong.round, wrong.node) == (history.faulty, broken.node)
         assert (wrong.fact, wrong.found) == (f"the digest of {fact}", sha256_digest(data))
     with changed(path, None):
-        verdict = verify(history.driver, history.task)
+        verdict = verify(history.consortium, history.task)
     assert verdict.ok
     assert verdict.notes == ()
 
 
 def test_unaccepted_adapters_are_expected_only_during_the_appeal_period(
-    make_driver: Callable[..., ChainDriver],
+    make_consortium: Callable[..., ChainConsortium],
 ) -> None:
-    driver = make_driver()
-    task = driver.create_task(rounds=1)
-    number = driver.open_round(task)
-    driver.play(task, number, RoundScript(harmful=frozenset(driver.view(task, number).proposers[:1])))
-    proposals = driver.view(task, number).proposals
+    consortium = make_consortium()
+    task = consortium.create_task(rounds=1)
+    number = consortium.open_round(task)
+    consortium.play_round(task, RoundScript(harmful=consortium.views.round(task, number).proposers[:1]))
+    proposals = consortium.views.round(task, number).proposals
     (refused,) = (each for each in proposals if not each.accepted)
-    driver.path(refused.adapter_digest).unlink()
-    early = verify(driver, task)
+    consortium.artifacts.path(refused.adapter_digest).unlink()
+    early = verify(consortium, task)
     assert (early.ok, early.facts_unchecked) == (True, 1)
-    driver.rpc("evm_increaseTime", APPEAL_S)
-    driver.rpc("evm_mine")
-    late = verify(driver, task)
+    consortium.anvil.pass_time(APPEAL_S)
+    late = verify(consortium, task)
     assert (late.ok, late.facts_unchecked) == (True, 0)
-    driver.path(next(each for each in proposals if each.accepted).adapter_digest).unlink()
-    assert not verify(driver, task).ok
+    consortium.artifacts.path(next(each for each in proposals if each.accepted).adapter_digest).unlink()
+    assert not verify(consortium, task).ok
 
 
 # Colluding voters
 
 
-def test_a_wrong_aggregate_attested_by_everybody_is_reported(make_driver: Callable[[], ChainDriver]) -> None:
-    driver = make_driver()
-    task = driver.create_task(rounds=2)
-    number = driver.open_round(task)
+def test_a_wrong_aggregate_attested_by_everybody_is_reported(
+    make_consortium: Callable[[], ChainConsortium],
+) -> None:
+    consortium = make_consortium()
+    task = consortium.create_task(rounds=2)
+    number = consortium.open_round(task)
     forged = sha256_digest(b"another aggregate")
-    driver.play(task, number, RoundScript(attested=dict.fromkeys(driver.nodes, forged)))
-    assert driver.view(task, number).phase is Phase.FINAL
-    wrong = verify(driver, task).wrong
+    consortium.play_round(task, RoundScript(attested=dict.fromkeys(consortium.nodes, forged)))
+    assert consortium.views.round(task, number).phase is Phase.FINAL
+    wrong = verify(consortium, task).wrong
     assert wrong is not None
     assert (wrong.round, wrong.fact) == (number, "the aggregate that the quorum attested")
     assert wrong.suspect is Suspect.NODE
     assert (wrong.expected, wrong.found) == (
-        sha256_digest(driver.aggregate_of_accepted(task, number)),
+        sha256_digest(consortium.script_round(task, number).compute_aggregate()),
         forged,
     )
 
 
 def test_an_oversized_adapter_that_nodes_signed_is_not_blamed_on_the_store(
-    make_driver: Callable[[], ChainDriver], monkeypatch: pytest.MonkeyPatch
+    make_consortium: Callable[[], ChainConsortium], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    driver = make_driver()
-    task = driver.create_task(rounds=2)
-    oversized = driver_module.adapter_file(1) + bytes(64)
-    monkeypatch.setattr(driver_module, "adapter_file", lambda *seed: oversized)
-    driver.play(task, driver.open_round(task), RoundScript(), until=Phase.ATTESTING)
-    wrong = verify(driver, task).wrong
+    consortium = make_consortium()
+    task = consortium.create_task(rounds=2)
+    oversized = build_adapter(1) + bytes(64)
+    consortium.play_round(
+        task, RoundScript(adapters=dict.fromkeys(consortium.nodes, oversized)), until=Phase.ATTESTING
+    )
+    wrong = verify(consortium, task).wrong
     assert wrong is not None
     assert (wrong.suspect, wrong.found) == (Suspect.NODE, f"{len(oversized)} bytes")
 
     monkeypatch.setattr(adapters, "_SPARE_BYTES", 8)
-    wrong = verify(driver, task).wrong
+    wrong = verify(consortium, task).wrong
     assert wrong is not None
     assert wrong.suspect is Suspect.STORE_OR_NODE
 
 
 def test_an_accepted_adapter_that_breaks_the_manifest_is_reported(
-    make_driver: Callable[[], ChainDriver],
+    make_consortium: Callable[[], ChainConsortium],
 ) -> None:
-    driver = make_driver()
-    task = driver.create_task(rounds=2)
-    number = driver.open_round(task)
-    bad = driver.view(task, number).proposers[0]
-    driver.play(task, number, RoundScript(broken=frozenset({bad})), until=Phase.COMMITTING)
-    driver.play(task, number, RoundScript(), until=Phase.ATTESTING)
-    wrong = verify(driver, task).wrong
+    consortium = make_consortium()
+    task = consortium.create_task(rounds=2)
+    number = consortium.open_round(task)
+    bad = consortium.views.round(task, number).proposers[0]
+    consortium.play_round(task, RoundScript(broken=[bad]), until=Phase.COMMITTING)
+    consortium.play_round(task, until=Phase.ATTESTING)
+    wrong = verify(consortium, task).wrong
     assert wrong is not None
     assert (wrong.round, wrong.node, wrong.fact) == (number, bad, "the accepted adapter")
     assert re.match("broken: .*not a safetensors", wrong.found)
@@ -367,7 +382,7 @@ def test_every_mutation_is_detected_with_the_expected_finding(
     for kind in set(get_args(Event)) - {RelaySkipped, TaskStoppedEarly}:
         mutated.update(mutations.mutate_event(honest, kind))
     assert len(mutated) > 300
-    source, cache = FolderArtifactSource(history.driver.artifacts), Cache()
+    source, cache = FolderArtifactSource(history.consortium.artifacts.folder), Cache()
     findings = {
         lie: verify_facts(facts, source, signers=PINNED, cache=cache).wrong for lie, facts in mutated.items()
     }
@@ -399,19 +414,22 @@ def test_event_at_the_wrong_time_is_reported(
     number = honest.events[mutations.find_event(honest, kind)].block
     block = replace(honest.blocks[number], time_unix_s=honest.blocks[number].time_unix_s + later_s)
     assert (
-        find_wrong_fact(history.driver, replace(honest, blocks={**honest.blocks, number: block})).fact == fact
+        find_wrong_fact(history.consortium, replace(honest, blocks={**honest.blocks, number: block})).fact
+        == fact
     )
 
 
 def test_funding_a_started_task_is_reported(history: ChainHistory, honest: TaskFacts) -> None:
     place = mutations.find_event(honest, TaskEnded)
-    facts = mutations.with_events(honest, place, honest.events[place].event, Funded(history.task, FUNDER, 1))
-    assert find_wrong_fact(history.driver, facts).fact == "whether a task that is funded has not begun"
+    facts = mutations.with_events(
+        honest, place, honest.events[place].event, Funded(history.task, OUTSIDER, 1)
+    )
+    assert find_wrong_fact(history.consortium, facts).fact == "whether a task that is funded has not begun"
 
 
 def test_earliest_wrong_fact_is_reported(history: ChainHistory, honest: TaskFacts) -> None:
     late = mutations.with_events(honest, mutations.find_event(honest, Waived))
     wrong = find_wrong_fact(
-        history.driver, dict(mutations.mutate_views(late, history.faulty))["Lens.roundOf.context"]
+        history.consortium, dict(mutations.mutate_views(late, history.faulty))["Lens.roundOf.context"]
     )
     assert (wrong.round, wrong.fact) == (history.faulty, "Lens.roundOf.context")

@@ -30,7 +30,8 @@ from orchestrator.reports.evidence import EvidenceService
 from orchestrator.worker.indexer import Indexer
 from orchestrator.worker.retention import RetentionService
 from tests.chain.anvil import Anvil, running_anvil
-from tests.chain.driver import APPEAL_S, COUNCIL_LINE, FUNDER, ChainDriver, RoundScript
+from tests.chain.consortium import APPEAL_S, COUNCIL_LINE, OUTSIDER, RELAYER_KEY, ChainConsortium
+from tests.chain.scripted_nodes import RoundScript
 from tests.support.databases import new_database, open_test_database
 
 ENTRY = AuditEntry(
@@ -43,7 +44,7 @@ Files = dict[str, bytes]
 class BundleCase:
     """Rows 1 to 3 were anchored, a round was played, 4 to 6 were anchored; 7 and 8 are newer."""
 
-    driver: ChainDriver
+    consortium: ChainConsortium
     folder: Path
     bundle: bytes
     service: EvidenceService | None = None
@@ -60,26 +61,26 @@ class BundleCase:
         files = {"bundle": "bundle.zip", "deployment": "deployment.json", "signers": "signers"}
         options = [f"--{name}={self.folder / file}" for name, file in files.items()]
         if "--offline" not in more:
-            options.append(f"--rpc-url={self.driver.anvil.rpc_url}")
+            options.append(f"--rpc-url={self.consortium.anvil.rpc_url}")
         done = CliRunner().invoke(app, [*options, "--task=1", *more])
         assert "Traceback" not in done.output
         return done.exit_code, done.output
 
 
-def three_more_rows(database: SqlDatabase, driver: ChainDriver) -> None:
+def three_more_rows(database: SqlDatabase, consortium: ChainConsortium) -> None:
     with database.write() as unit:
         rows = [unit[AuditRepository].append(ENTRY) for _ in range(3)]
-    driver.send("Anchors", "anchor", epoch_root(rows), rows[0].number, rows[-1].number)
+    consortium.send("Anchors", "anchor", epoch_root(rows), rows[0].number, rows[-1].number, key=RELAYER_KEY)
 
 
 @pytest.fixture(scope="module")
 def case(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> Iterator[BundleCase]:
     folder = tmp_path_factory.mktemp("bundle")
-    driver, database = ChainDriver(anvil, folder / "artifacts"), open_test_database(new_database(folder))
-    task, deployment = driver.create_task(rounds=2), driver.deployment
-    three_more_rows(database, driver)
-    driver.play(task, driver.open_round(task), RoundScript())
-    three_more_rows(database, driver)
+    consortium, database = ChainConsortium.deploy(anvil, folder), open_test_database(new_database(folder))
+    task, deployment = consortium.create_task(rounds=2), consortium.deployment
+    three_more_rows(database, consortium)
+    consortium.play_round(task)
+    three_more_rows(database, consortium)
     with database.write() as unit:
         for _ in range(2):
             unit[AuditRepository].append(ENTRY)
@@ -88,9 +89,9 @@ def case(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bun
     (folder / "deployment.json").write_bytes(deployment.to_json())
     (folder / "signers").write_text(COUNCIL_LINE)
     service = EvidenceService(
-        database, FolderArtifactStore(driver.artifacts, 1 << 20), deployment, (anvil.rpc_url,)
+        database, FolderArtifactStore(consortium.artifacts.folder, 1 << 20), deployment, (anvil.rpc_url,)
     )
-    yield BundleCase(driver, folder, b"".join(service.bundle(task)), service)
+    yield BundleCase(consortium, folder, b"".join(service.bundle(task)), service)
     database.close()
 
 
@@ -127,11 +128,14 @@ def test_a_bundle_is_checked_without_the_hub(case: BundleCase) -> None:
     assert re.search(r"checked: 2\b.*audit log", output)
     assert "facts agree, 1 " in output
     assert "pinned: council" in output
-    assert re.search(r"audit log: 8\D+0\b", case.verify(case.bundle, "--anchored-by", FUNDER)[1])
+    assert re.search(r"audit log: 8\D+0\b", case.verify(case.bundle, "--anchored-by", OUTSIDER)[1])
 
 
 def test_a_changed_or_missing_adapter_is_wrong(case: BundleCase) -> None:
-    files, name = case.files, evidence.artifact_name(case.driver.view(1, 1).proposals[0].adapter_digest)
+    files, name = (
+        case.files,
+        evidence.artifact_name(case.consortium.views.round(1, 1).proposals[0].adapter_digest),
+    )
     code, output = case.verify(zipped(files | {name: files[name][:-1] + b"\x01"}))
     assert code == 1
     assert re.search("WRONG: round 1:.*digest.*accepted adapter", output)
@@ -158,7 +162,7 @@ def with_log(change: Callable[[bytes], bytes]) -> Callable[[Files], Files]:
         (lambda files: with_json(cut(files, 0, 0), evidence.INDEX, rounds_closed=0), 2, "outdated"),
         (lambda files: with_json(files, evidence.INDEX, rounds_closed=2), 2, "endpoint shows 1"),
         (lambda files: with_json(files, evidence.INDEX, task=2), 2, "task 2"),
-        (lambda files: with_json(files, evidence.DEPLOYMENT, anchors=FUNDER), 2, "another deployment"),
+        (lambda files: with_json(files, evidence.DEPLOYMENT, anchors=OUTSIDER), 2, "another deployment"),
         (lambda files: files | {evidence.INDEX: b"[" * 100_000}, 2, "index or deployment"),
         (lambda files: files | {"artifacts/../../x": b""}, 2, "'artifacts/../../x'"),
         (lambda files: {evidence.README: b""}, 2, "lacks index.json"),
@@ -194,37 +198,36 @@ def test_incompatible_options_exit_with_2(case: BundleCase) -> None:
 
 
 def test_outdated_bundle_gives_no_verdict(case: BundleCase) -> None:
-    with case.driver.anvil.rolled_back():
-        case.driver.play(1, case.driver.open_round(1), RoundScript())
+    with case.consortium.anvil.rolled_back():
+        case.consortium.play_round(1)
         code, output = case.verify(case.bundle)
     assert (code, "outdated" in output) == (2, True), output
 
 
 def test_a_bundle_verifies_after_a_refused_proposal_and_then_the_chain_are_gone(tmp_path: Path) -> None:
     with running_anvil(tmp_path / "anvil.log") as anvil:
-        driver = ChainDriver(anvil, tmp_path / "artifacts")
-        task, deployment = driver.create_task(rounds=1), driver.deployment
-        number = driver.open_round(task)
-        driver.play(task, number, RoundScript(harmful=frozenset(driver.view(task, number).proposers[:1])))
-        (refused,) = (each for each in driver.view(task, number).proposals if not each.accepted)
-        driver.rpc("evm_increaseTime", APPEAL_S)
-        anvil.mine()
+        consortium = ChainConsortium.deploy(anvil, tmp_path)
+        task, deployment = consortium.create_task(rounds=1), consortium.deployment
+        number = consortium.open_round(task)
+        consortium.play_round(task, RoundScript(harmful=consortium.views.round(task, number).proposers[:1]))
+        (refused,) = (each for each in consortium.views.round(task, number).proposals if not each.accepted)
+        anvil.pass_time(APPEAL_S)
         with closing(open_test_database(new_database(tmp_path))) as database:
             reader, store = (
                 RpcChainReader(anvil.rpc_url, deployment),
-                FolderArtifactStore(driver.artifacts, 1 << 20),
+                FolderArtifactStore(consortium.artifacts.folder, 1 << 20),
             )
             Indexer(database, reader, SystemClock(), deployment.block, 0).run_once()
             assert RetentionService(database, store, SystemClock(), 0).sweep() == [refused.adapter_digest]
             case = BundleCase(
-                driver,
+                consortium,
                 tmp_path,
                 b"".join(EvidenceService(database, store, deployment, (anvil.rpc_url,)).bundle(task)),
             )
         (tmp_path / "deployment.json").write_bytes(deployment.to_json())
         (tmp_path / "signers").write_text(COUNCIL_LINE)
         code, output = case.verify(case.bundle)
-        model = driver.view(task, number).aggregate_digest
+        model = consortium.views.round(task, number).aggregate_digest
     assert code == 0, output
     assert evidence.artifact_name(refused.adapter_digest) not in case.files
     assert case.verify(case.bundle)[0] == 2
@@ -236,7 +239,7 @@ def test_a_bundle_verifies_after_a_refused_proposal_and_then_the_chain_are_gone(
 
 def test_tampered_chain_data_fails_with_and_without_the_chain(case: BundleCase) -> None:
     files, data = case.files, case.files[evidence.CHAIN]
-    facts, logs = read_snapshot(data, case.driver.deployment, 1), json.loads(data)["logs"]
+    facts, logs = read_snapshot(data, case.consortium.deployment, 1), json.loads(data)["logs"]
     attested = next(each.event for each in facts.events if isinstance(each.event, Attested))
     signature, model = attested.signature[2:], attested.aggregate_digest
     for changed, code in (
@@ -255,14 +258,14 @@ def test_tampered_chain_data_fails_with_and_without_the_chain(case: BundleCase) 
 
 def test_only_the_chain_exposes_an_unsigned_forgery(case: BundleCase) -> None:
     data = case.files[evidence.CHAIN]
-    facts = read_snapshot(data, case.driver.deployment, 1)
+    facts = read_snapshot(data, case.consortium.deployment, 1)
     forged = data.replace(facts.blocks[facts.block].hash[2:].encode(), b"1" * 64)
     bundle = zipped(case.files | {evidence.CHAIN: forged})
     assert (case.verify(bundle, "--offline")[0], case.verify(bundle)[0]) == (3, 1)
 
 
 def test_offline_check_needs_the_right_keys_and_chain_data(case: BundleCase, tmp_path: Path) -> None:
-    (tmp_path / "other").write_text(f"council 1 {FUNDER}")
+    (tmp_path / "other").write_text(f"council 1 {OUTSIDER}")
     assert case.verify(case.bundle, "--offline", f"--signers={tmp_path / 'other'}")[0] == 1
     unpinned = [
         f"--bundle={case.folder}/bundle.zip",
@@ -278,8 +281,8 @@ def test_offline_check_needs_the_right_keys_and_chain_data(case: BundleCase, tmp
 
 def test_export_follows_the_chain_and_not_the_projection(case: BundleCase) -> None:
     assert case.service is not None
-    with case.driver.anvil.rolled_back():
-        case.driver.play(1, case.driver.open_round(1), RoundScript())
+    with case.consortium.anvil.rolled_back():
+        case.consortium.play_round(1)
         later = replace(case, bundle=b"".join(case.service.bundle(1)))
         assert case.verify(zipped(later.files | {evidence.CHAIN: case.files[evidence.CHAIN]}))[0] == 1
     assert case.verify(later.bundle, "--offline")[0] == 3
@@ -291,5 +294,5 @@ def test_snapshot_joins_logs_that_were_read_in_parts(
     case: BundleCase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("collegium.verify.chain_source._RECENT_BLOCKS", 5)
-    data, facts = record_snapshot(case.driver.anvil.rpc_url, case.driver.deployment, 1)
-    assert read_snapshot(data, case.driver.deployment, 1) == facts
+    data, facts = record_snapshot(case.consortium.anvil.rpc_url, case.consortium.deployment, 1)
+    assert read_snapshot(data, case.consortium.deployment, 1) == facts

@@ -16,9 +16,10 @@ from typer.testing import CliRunner
 from collegium.verify import checks
 from collegium.verify.cli import app
 from contracts.digests import sha256_digest
-from tests.chain.driver import COUNCIL_LINE
+from tests.chain.consortium import COUNCIL_LINE
 from tests.chain.history import ChainHistory
 from tests.chain.provider import tampering_proxy
+from tests.chain.scripted_nodes import build_report
 from tests.chain.test_verify import changed, flip_one_byte
 from tests.chain.test_verify_endpoint import endpoint
 from tests.support.paths import REPOSITORY
@@ -38,14 +39,14 @@ FORBIDDEN_MODULES = (
 @pytest.fixture
 def options(history: ChainHistory, tmp_path: Path) -> Callable[..., list[str]]:
     deployment = tmp_path / "deployment.json"
-    deployment.write_bytes(history.driver.deployment.to_json())
+    deployment.write_bytes(history.consortium.deployment.to_json())
 
     def make(*more: str, **changes: object) -> list[str]:
         values = {
             "task": history.task,
-            "rpc-url": history.driver.anvil.rpc_url,
+            "rpc-url": history.consortium.anvil.rpc_url,
             "deployment": deployment,
-            "artifacts": history.driver.artifacts,
+            "artifacts": history.consortium.artifacts.folder,
         } | {name.replace("_", "-"): value for name, value in changes.items()}
         return [part for name, value in values.items() for part in (f"--{name}", str(value))] + list(more)
 
@@ -66,10 +67,10 @@ def test_honest_task_prints_a_summary_and_exits_with_0(
     assert "not checked" not in result.stdout
     assert "facts agree, " not in result.stdout
     (height, sealed) = re.findall(r"^Task 1 at block (\d+) of (.*) UTC, .* from now$", result.stdout, re.M)[0]
-    assert int(height) == history.driver.block()
-    block = history.driver.rpc("eth_getBlockByNumber", hex(int(height)), False)
+    assert int(height) == history.consortium.anvil.head()
+    block = history.consortium.anvil.rpc("eth_getBlockByNumber", hex(int(height)), False)
     assert datetime.fromisoformat(f"{sealed}+00:00").timestamp() == int(block["timestamp"], 16)
-    model = history.driver.view(history.task, history.last).aggregate_digest
+    model = history.consortium.views.round(history.task, history.last).aggregate_digest
     assert f"{history.last}  {model[2:]}" in result.stdout
     assert "pinned: nothing" in result.stdout
     rows = result.stdout.splitlines()
@@ -92,15 +93,15 @@ def test_accepts_a_signers_file_and_several_endpoints(
 ) -> None:
     signers = tmp_path / "signers"
     signers.write_text(f"{COUNCIL_LINE}  # Clínica")
-    result = command("--rpc-url", history.driver.anvil.rpc_url, signers=signers)
+    result = command("--rpc-url", history.consortium.anvil.rpc_url, signers=signers)
     assert result.exit_code == 0, result.output
     assert "pinned: council" in result.stdout
 
 
 def test_unchecked_facts_are_counted(history: ChainHistory, command: Callable[..., Any]) -> None:
-    node = history.driver.view(history.task, history.refused).proposals[0].node
-    report = sha256_digest(f"report of {node} for {history.task}/{history.refused}".encode())
-    with changed(history.driver.path(report), None):
+    node = history.consortium.views.round(history.task, history.refused).proposals[0].node
+    report = sha256_digest(build_report(node, history.task, history.refused))
+    with changed(history.consortium.artifacts.path(report), None):
         result = command()
     assert result.exit_code == 0
     assert "facts agree, 1 " in result.stdout
@@ -108,8 +109,8 @@ def test_unchecked_facts_are_counted(history: ChainHistory, command: Callable[..
 
 
 def test_wrong_fact_is_printed_and_exits_with_1(history: ChainHistory, command: Callable[..., Any]) -> None:
-    proposal = history.driver.view(history.task, history.final).proposals[0]
-    path = history.driver.path(proposal.adapter_digest)
+    proposal = history.consortium.views.round(history.task, history.final).proposals[0]
+    path = history.consortium.artifacts.path(proposal.adapter_digest)
     with changed(path, flip_one_byte(path)):
         printed, result = command("--facts"), command("--json")
     assert (printed.exit_code, result.exit_code) == (1, 1)
@@ -162,7 +163,7 @@ def test_endpoint_that_returns_null_gives_no_verdict(
         def nothing(request: dict[str, Any], result: Any, method: str = method) -> Any:
             return None if request["method"] == method else result
 
-        with tampering_proxy(history.driver.anvil.rpc_url, nothing) as url:
+        with tampering_proxy(history.consortium.anvil.rpc_url, nothing) as url:
             result = command(rpc_url=url)
         assert result.exit_code == 2, result.output
         assert re.search("no verdict:.*RPC.*no usable", result.stderr)
@@ -233,6 +234,11 @@ def test_verifier_imports_neither_the_hub_nor_the_tiers(options: Callable[..., l
         assert "loaded: []" in done.stderr
 
 
+def test_scripted_histories_do_not_depend_on_the_verifier() -> None:
+    done = run("import sys, tests.chain.history; sys.exit('collegium.verify' in sys.modules)")
+    assert done.returncode == 0, done.stderr
+
+
 def test_deeply_nested_responses_do_not_crash_the_process(options: Callable[..., list[str]]) -> None:
     """Some libraries raise the recursion limit so far that such a response could overflow the stack."""
     with endpoint(lambda body: (200, b'{"id": 1, "result": ' + b"[" * 200_000)) as url:
@@ -245,7 +251,7 @@ def test_deeply_nested_responses_do_not_crash_the_process(options: Callable[...,
 def test_another_version_gets_no_verdict_and_a_forgery_is_wrong(
     history: ChainHistory, command: Callable[..., Any], tmp_path: Path
 ) -> None:
-    deployment, file = history.driver.deployment, tmp_path / "other.json"
+    deployment, file = history.consortium.deployment, tmp_path / "other.json"
     file.write_bytes(deployment.model_copy(update={"contract_version": 2}).to_json())
     result = command("--json", deployment=file)
     assert (result.exit_code, json.loads(result.stdout)["error"]["code"]) == (2, "other_contract_version")

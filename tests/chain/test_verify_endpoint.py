@@ -20,7 +20,7 @@ from collegium.verify.errors import NO_VERDICT_ERRORS, UnknownTaskError
 from collegium.verify.verdict import Suspect
 from contracts.protocol import abi
 from contracts.protocol.deployment import Deployment
-from tests.chain.driver import FUNDER, ChainDriver
+from tests.chain.consortium import OUTSIDER, ChainConsortium
 from tests.chain.history import ChainHistory
 from tests.chain.provider import InjectedRpcError, tampering_proxy
 
@@ -36,19 +36,19 @@ def verify(
     rpc_url: str | None = None,
     deployment: Deployment | None = None,
 ) -> Verdict:
-    driver = history.driver
-    source = FolderArtifactSource(driver.artifacts)
+    consortium = history.consortium
+    source = FolderArtifactSource(consortium.artifacts.folder)
     return verify_task(
-        [rpc_url if rpc_url is not None else driver.anvil.rpc_url],
+        [rpc_url if rpc_url is not None else consortium.anvil.rpc_url],
         source,
-        deployment or driver.deployment,
+        deployment or consortium.deployment,
         task or history.task,
     )
 
 
 def verify_tampered(history: ChainHistory, alter: Callable[[dict[str, Any], Any], Any]) -> Verdict:
     """Verify through an endpoint that alters its responses."""
-    with tampering_proxy(history.driver.anvil.rpc_url, alter) as url:
+    with tampering_proxy(history.consortium.anvil.rpc_url, alter) as url:
         return verify(history, rpc_url=url)
 
 
@@ -105,7 +105,7 @@ def flip(at: int) -> Callable[[bytearray], object]:
 
 @pytest.mark.parametrize("contract", [*CONTRACTS, "Anchors", "Settlement"])
 def test_changed_contract_code_is_reported(history: ChainHistory, contract: abi.ContractName) -> None:
-    address: str = getattr(history.driver.deployment, contract.lower())
+    address: str = getattr(history.consortium.deployment, contract.lower())
     for change in (flip(0), flip(-1), bytearray.clear, lambda code: code.append(0)):
         wrong = verify_tampered(history, code_changed(address, change)).wrong
         assert wrong is not None
@@ -114,11 +114,11 @@ def test_changed_contract_code_is_reported(history: ChainHistory, contract: abi.
 
 def test_changed_library_or_randomness_source_is_reported(history: ChainHistory) -> None:
     offsets_bytes = abi.load("Rounds").runtime.link_references["Settlement"]
-    rounds = history.driver.deployment.rounds
+    rounds = history.consortium.deployment.rounds
 
     def relink(code: bytearray) -> None:
         for start in offsets_bytes:
-            code[start : start + 20] = bytes.fromhex(history.driver.deployment.anchors[2:])
+            code[start : start + 20] = bytes.fromhex(history.consortium.deployment.anchors[2:])
 
     wrong = verify_tampered(history, code_changed(rounds, relink)).wrong
     assert wrong is not None
@@ -126,7 +126,7 @@ def test_changed_library_or_randomness_source_is_reported(history: ChainHistory)
     wrong = verify_tampered(history, code_changed(rounds, flip(offsets_bytes[0]))).wrong
     assert wrong is not None
     assert (wrong.fact, wrong.expected) == ("the code of Rounds", "one value in all places of each")
-    randomness = history.driver.views.read(str, "Rounds", "randomness")
+    randomness = history.consortium.views.read(str, "Rounds", "randomness")
     wrong = verify_tampered(history, code_changed(randomness, flip(20))).wrong
     assert wrong is not None
     assert wrong.fact == "the code of BlockhashRandomness"
@@ -134,7 +134,7 @@ def test_changed_library_or_randomness_source_is_reported(history: ChainHistory)
 
 def test_changed_immutable_is_reported(history: ChainHistory) -> None:
     for contract in CONTRACTS:
-        address: str = getattr(history.driver.deployment, contract.lower())
+        address: str = getattr(history.consortium.deployment, contract.lower())
         for offsets_bytes in abi.load(contract).runtime.immutables_bytes:
 
             def everywhere(code: bytearray, offsets_bytes: tuple[int, ...] = offsets_bytes) -> None:
@@ -151,10 +151,10 @@ def test_changed_immutable_is_reported(history: ChainHistory) -> None:
 
 
 def test_contracts_of_different_deployments_are_reported(
-    history: ChainHistory, make_driver: Callable[..., ChainDriver]
+    history: ChainHistory, make_consortium: Callable[..., ChainConsortium]
 ) -> None:
-    deployment = history.driver.deployment
-    with tampering_proxy(history.driver.anvil.rpc_url, lambda request, result: result) as url:
+    deployment = history.consortium.deployment
+    with tampering_proxy(history.consortium.anvil.rpc_url, lambda request, result: result) as url:
         for name in map(str.lower, CONTRACTS):
             # An address without a contract of that kind.
             elsewhere = deployment.model_copy(update={name: deployment.anchors})
@@ -162,7 +162,7 @@ def test_contracts_of_different_deployments_are_reported(
             assert wrong is not None
             assert wrong.fact == f"the code of {name.capitalize()}"
             assert wrong.suspect is Suspect.DEPLOYMENT
-    one, other = (make_driver(groups=(), collateral=1) for _ in range(2))
+    one, other = (make_consortium(groups=(), collateral=1) for _ in range(2))
     for name, fact in (
         ("lens", "Lens.rounds()"),
         ("registry", "Rounds.registry()"),
@@ -174,17 +174,17 @@ def test_contracts_of_different_deployments_are_reported(
         ("settlement", "the address of Settlement in the code of Rounds"),
     ):
         mixed = one.deployment.model_copy(update={name: getattr(other.deployment, name)})
-        wrong = verify_task([one.anvil.rpc_url], FolderArtifactSource(one.artifacts), mixed, 1).wrong
+        wrong = verify_task([one.anvil.rpc_url], FolderArtifactSource(one.artifacts.folder), mixed, 1).wrong
         assert wrong is not None
         assert wrong.fact == fact
 
 
 def test_every_address_in_the_deployment_file_is_checked(history: ChainHistory) -> None:
-    deployment = history.driver.deployment
+    deployment = history.consortium.deployment
     names = [name for name, value in deployment if isinstance(value, str)]
     assert len(names) == len(deployment.committed_contracts)
     for name in names:
-        wrong = verify(history, deployment=deployment.model_copy(update={name: FUNDER})).wrong
+        wrong = verify(history, deployment=deployment.model_copy(update={name: OUTSIDER})).wrong
         assert wrong is not None, name
         assert (wrong.suspect, wrong.found) == (Suspect.DEPLOYMENT, "0 bytes")
 
@@ -237,7 +237,7 @@ def test_a_changed_score_in_the_logs_is_reported(history: ChainHistory) -> None:
 
 
 def test_changed_seed_block_is_reported_and_a_missing_one_gives_no_verdict(history: ChainHistory) -> None:
-    seed_block = hex(history.driver.view(history.task, history.final).seed_block)
+    seed_block = hex(history.consortium.views.round(history.task, history.final).seed_block)
 
     def another(request: dict[str, Any], result: Any) -> Any:
         if request["method"] == "eth_getBlockByNumber" and request["params"][0] == seed_block:
@@ -282,7 +282,7 @@ def test_an_unknown_task_a_wrong_chain_and_a_dead_endpoint_give_no_verdict(histo
         verify(history, task=9)
     with pytest.raises(UnknownTaskError, match=str(1 << 64)):
         verify(history, task=1 << 64)
-    elsewhere = history.driver.deployment.model_copy(update={"chain_id": 5})
+    elsewhere = history.consortium.deployment.model_copy(update={"chain_id": 5})
     with pytest.raises(ChainError, match="chain 31337"):
         verify(history, deployment=elsewhere)
     for url in ("http://127.0.0.1:1", "http://[", "ftp://127.0.0.1", "nonsense", ""):
@@ -390,7 +390,7 @@ def test_counts_claimed_by_the_endpoint_do_not_drive_requests(history: ChainHist
 
 
 def test_a_chain_that_is_replaced_while_it_is_read_gives_no_verdict(history: ChainHistory) -> None:
-    head = hex(history.driver.block())
+    head = hex(history.consortium.anvil.head())
     times = 0
 
     def alter(request: dict[str, Any], result: Any) -> Any:

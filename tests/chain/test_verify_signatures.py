@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -15,15 +16,16 @@ from contracts.protocol.events import PhaseChanged
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import ProposalTally, attesting_context, committing_context
 from contracts.protocol.signatures import derive_address, new_private_key
-from tests.chain.driver import COUNCIL_LINE, ChainDriver, RoundScript, adapter_file
+from tests.chain.consortium import COUNCIL_LINE, ChainConsortium
 from tests.chain.history import ChainHistory
 from tests.chain.provider import Alter, tampering_proxy
+from tests.chain.scripted_nodes import build_adapter
 from tests.chain.test_verify import PINNED, read_facts, verify
 
 
-def signers_file(driver: ChainDriver) -> str:
+def signers_file(consortium: ChainConsortium) -> str:
     """Return a signers file with the nodes' current keys."""
-    return "\n".join(f"{node} {derive_address(key)}" for node, key in driver.signing_keys.items())
+    return "\n".join(f"{node.address} {node.signer}" for node in consortium.nodes.values())
 
 
 def replacing(replacements: dict[str, str]) -> Alter:
@@ -38,28 +40,28 @@ def replacing(replacements: dict[str, str]) -> Alter:
     return alter
 
 
-def one_round(driver: ChainDriver) -> tuple[int, int]:
+def one_round(consortium: ChainConsortium) -> tuple[int, int]:
     """A task with one final round."""
-    task = driver.create_task(rounds=2)
-    number = driver.open_round(task)
-    driver.play(task, number, RoundScript())
-    assert driver.view(task, number).phase is Phase.FINAL
+    task = consortium.create_task(rounds=2)
+    number = consortium.play_round(task)
+    assert consortium.views.round(task, number).phase is Phase.FINAL
     return task, number
 
 
 # Another final model
 
 
-def forge_replacements(driver: ChainDriver, task: int, number: int) -> dict[str, str]:
+def forge_replacements(consortium: ChainConsortium, task: int, number: int) -> dict[str, str]:
     """Return the hex replacements that make a round's first proposer appear to propose another adapter.
 
     Seal, commitments, contexts and the aggregate are recomputed and stored. This needs no private key.
     """
-    view = driver.view(task, number)
-    events = [e.event for e in read_facts(driver, task).events]
+    view = consortium.views.round(task, number)
+    events = [e.event for e in read_facts(consortium, task).events]
     context = {e.phase: e.context for e in events if isinstance(e, PhaseChanged)}
-    opening = driver.openings(task, number, RoundScript())[0]
-    forged = opening.model_copy(update={"adapter_digest": driver.store(adapter_file(666))})
+    scripted = consortium.script_round(task, number)
+    opening = scripted.build_opening(view.proposers[0])
+    forged = opening.model_copy(update={"adapter_digest": consortium.artifacts.store(build_adapter(666))})
     changed = {opening.adapter_digest: forged.adapter_digest}
     proposals = {p.node: changed.get(p.adapter_digest, p.adapter_digest) for p in view.proposals}
     tallies = [ProposalTally(p.node, p.standing, p.effect_micronats) for p in view.proposals]
@@ -68,50 +70,57 @@ def forge_replacements(driver: ChainDriver, task: int, number: int) -> dict[str,
         reveal.model_copy(update={"context": context[Phase.COMMITTING]}).commitment: reveal.model_copy(
             update={"context": committing}
         ).commitment
-        for reveal in driver.reveals(task, number, RoundScript())
+        for reveal in map(scripted.build_reveal, view.voters)
     }
+    shown = replace(
+        view, proposals=tuple(replace(p, adapter_digest=proposals[p.node]) for p in view.proposals)
+    )
     return {
         opening.seal(view.parent_digest): forged.seal(view.parent_digest),
         **changed,
         **commitments,
         context[Phase.COMMITTING]: committing,
         context[Phase.ATTESTING]: attesting_context(committing, tallies),
-        view.aggregate_digest: driver.store(driver.aggregate_of_accepted(task, number, changed)),
+        view.aggregate_digest: consortium.artifacts.store(replace(scripted, state=shown).compute_aggregate()),
     }
 
 
 def test_endpoint_and_store_together_cannot_forge_a_model(
-    make_driver: Callable[[], ChainDriver], monkeypatch: pytest.MonkeyPatch
+    make_consortium: Callable[[], ChainConsortium], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    driver = make_driver()
-    task, number = one_round(driver)
-    with tampering_proxy(driver.anvil.rpc_url, replacing(forge_replacements(driver, task, number))) as url:
-        for signers in (None, PINNED, parse_signers(signers_file(driver))):
-            wrong = verify(driver, task, url, signers=signers).wrong
+    consortium = make_consortium()
+    task, number = one_round(consortium)
+    with tampering_proxy(
+        consortium.anvil.rpc_url, replacing(forge_replacements(consortium, task, number))
+    ) as url:
+        for signers in (None, PINNED, parse_signers(signers_file(consortium))):
+            wrong = verify(consortium, task, url, signers=signers).wrong
             assert wrong is not None
             assert (wrong.round, wrong.fact) == (number, "the signature of the proposal")
             assert wrong.suspect is Suspect.ENDPOINT
         # Nothing but the signatures gives it away.
         monkeypatch.setattr(SignatureChecks, "check_message", lambda *arguments, **more: True)
-        verdict = verify(driver, task, url)
+        verdict = verify(consortium, task, url)
     assert verdict.ok, verdict.wrong
-    assert verdict.rounds[0].aggregate_digest != driver.view(task, number).aggregate_digest
+    assert verdict.rounds[0].aggregate_digest != consortium.views.round(task, number).aggregate_digest
 
 
 def test_registry_keys_that_differ_from_pinned_keys_are_reported(
-    make_driver: Callable[[], ChainDriver],
+    make_consortium: Callable[[], ChainConsortium],
 ) -> None:
     """Whoever controls the endpoint can show a registry, and rounds, of its own."""
-    driver = make_driver()
-    task, _ = one_round(driver)
-    real = parse_signers("\n".join(f"{node} {derive_address(new_private_key())}" for node in driver.nodes))
-    assert verify(driver, task, signers=parse_signers(signers_file(driver))).ok
-    wrong = verify(driver, task, signers=real).wrong
+    consortium = make_consortium()
+    task, _ = one_round(consortium)
+    real = parse_signers(
+        "\n".join(f"{node} {derive_address(new_private_key())}" for node in consortium.nodes)
+    )
+    assert verify(consortium, task, signers=parse_signers(signers_file(consortium))).ok
+    wrong = verify(consortium, task, signers=real).wrong
     assert wrong is not None
     assert (wrong.fact, wrong.suspect) == ("the signature of the approval", Suspect.SIGNERS)
-    unpinned = driver.nodes[0]
-    some = parse_signers(f"{COUNCIL_LINE}\n# {signers_file(driver)}")
-    wrong = verify(driver, task, signers=some).wrong
+    unpinned = consortium.addresses[0]
+    some = parse_signers(f"{COUNCIL_LINE}\n# {signers_file(consortium)}")
+    wrong = verify(consortium, task, signers=some).wrong
     assert wrong is not None
     assert (wrong.node, "signers file" in wrong.expected) == (unpinned, True)
 
@@ -119,11 +128,11 @@ def test_registry_keys_that_differ_from_pinned_keys_are_reported(
 # Several endpoints
 
 
-def test_endpoints_that_differ_are_reported(make_driver: Callable[[], ChainDriver]) -> None:
-    driver = make_driver()
-    task, _ = one_round(driver)
-    honest = driver.anvil.rpc_url
-    assert verify(driver, task, honest, honest).ok
+def test_endpoints_that_differ_are_reported(make_consortium: Callable[[], ChainConsortium]) -> None:
+    consortium = make_consortium()
+    task, _ = one_round(consortium)
+    honest = consortium.anvil.rpc_url
+    assert verify(consortium, task, honest, honest).ok
 
     def without_the_last(request: dict[str, Any], result: Any) -> Any:
         return result[:-1] if request["method"] == "eth_getLogs" else result
@@ -132,59 +141,59 @@ def test_endpoints_that_differ_are_reported(make_driver: Callable[[], ChainDrive
         return "0x" if request["method"] == "eth_getCode" else result
 
     with tampering_proxy(honest, without_code) as url:
-        wrong = verify(driver, task, honest, url).wrong
+        wrong = verify(consortium, task, honest, url).wrong
         assert wrong is not None
         assert wrong.fact == f"the code of Council at {url.removeprefix('http://')}"
         assert wrong.suspect is Suspect.ENDPOINT
     with tampering_proxy(honest, without_the_last) as url:
         for urls in ((honest, url), (url, honest)):
-            wrong = verify(driver, task, *urls).wrong
+            wrong = verify(consortium, task, *urls).wrong
             assert wrong is not None
             assert wrong.fact == f"what {urls[1].removeprefix('http://')} says"
             assert "RoundClosed(task=" in wrong.expected + wrong.found
             assert wrong.suspect is Suspect.ENDPOINT
 
 
-def test_an_endpoint_that_is_behind_agrees(make_driver: Callable[[], ChainDriver]) -> None:
-    driver = make_driver()
-    task = driver.create_task(rounds=1)
-    before = driver.block()
-    driver.anvil.mine(2)
+def test_an_endpoint_that_is_behind_agrees(make_consortium: Callable[[], ChainConsortium]) -> None:
+    consortium = make_consortium()
+    task = consortium.create_task(rounds=1)
+    before = consortium.anvil.head()
+    consortium.anvil.mine(2)
 
     def behind(request: dict[str, Any], result: Any) -> Any:
         return hex(before) if request["method"] == "eth_blockNumber" else result
 
-    with tampering_proxy(driver.anvil.rpc_url, behind) as url:
-        verdict = verify(driver, task, driver.anvil.rpc_url, url)
+    with tampering_proxy(consortium.anvil.rpc_url, behind) as url:
+        verdict = verify(consortium, task, consortium.anvil.rpc_url, url)
     assert verdict.ok, verdict.wrong
     assert verdict.block == before
 
 
 def test_one_endpoint_of_several_cannot_hide_the_newest_blocks(
-    make_driver: Callable[[], ChainDriver], monkeypatch: pytest.MonkeyPatch
+    make_consortium: Callable[[], ChainConsortium], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    driver = make_driver()
-    task = driver.create_task(rounds=1)
-    before = driver.block()
-    honest = driver.anvil.rpc_url
-    driver.anvil.mine(2)
-    sealed_unix_s = int(driver.rpc("eth_getBlockByNumber", hex(before + 1), False)["timestamp"], 16)
+    consortium = make_consortium()
+    task = consortium.create_task(rounds=1)
+    before = consortium.anvil.head()
+    honest = consortium.anvil.rpc_url
+    consortium.anvil.mine(2)
+    sealed_unix_s = int(consortium.anvil.rpc("eth_getBlockByNumber", hex(before + 1), False)["timestamp"], 16)
 
     def older(request: dict[str, Any], result: Any) -> Any:
         return hex(before) if request["method"] == "eth_blockNumber" else result
 
     with tampering_proxy(honest, older) as url:
         monkeypatch.setattr("collegium.verify.endpoints.time.time", lambda: sealed_unix_s + 300)
-        assert verify(driver, task, honest, url).block == before
+        assert verify(consortium, task, honest, url).block == before
         monkeypatch.setattr("collegium.verify.endpoints.time.time", lambda: sealed_unix_s + 301)
         for urls in ((honest, url), (url, honest)):
             with pytest.raises(ChainError, match=f"^{url.removeprefix('http://')} .*no block"):
-                verify(driver, task, *urls)
+                verify(consortium, task, *urls)
 
 
 def test_an_endpoint_from_before_the_deployment_gives_no_verdict(history: ChainHistory) -> None:
     """A syncing endpoint has no contracts yet; the deployment file must not be blamed for that."""
-    honest = history.driver.anvil.rpc_url
+    honest = history.consortium.anvil.rpc_url
 
     def catching_up(request: dict[str, Any], result: Any) -> Any:
         return "0x0" if request["method"] == "eth_blockNumber" else result
@@ -193,15 +202,15 @@ def test_an_endpoint_from_before_the_deployment_gives_no_verdict(history: ChainH
         tampering_proxy(honest, catching_up) as url,
         pytest.raises(ChainError, match=rf"at block 0,.*\({url.removeprefix('http://')}\)"),
     ):
-        verify(history.driver, history.task, honest, url)
+        verify(history.consortium, history.task, honest, url)
 
 
 def test_an_endpoint_that_fails_is_reported_without_its_secrets(history: ChainHistory) -> None:
     with pytest.raises(ChainError) as refusal:
         verify(
-            history.driver,
+            history.consortium,
             history.task,
-            history.driver.anvil.rpc_url,
+            history.consortium.anvil.rpc_url,
             "http://me:secret@127.0.0.1:1/key?token=2",
         )
     assert "127.0.0.1:1 " in str(refusal.value)

@@ -3,7 +3,6 @@
 import json
 import re
 import subprocess
-import time
 from enum import IntEnum
 from functools import cache
 
@@ -20,7 +19,6 @@ _SOURCE = "test/helpers/OwnedWallet.sol"
 _OPENZEPPELIN = "@openzeppelin/"
 _IMPORT = re.compile(r'^import (?:\{[^}]*\} from )?"([^"]+)";', re.MULTILINE)
 _GAS = 1_000_000
-_MINED_TIMEOUT_S = 30.0
 _SIGNATURE_BYTES = 65
 
 
@@ -43,12 +41,7 @@ def deploy_wallet(anvil: Anvil, owner: str, behaviour: WalletBehaviour = WalletB
     account = anvil.rpc("eth_accounts")[0]
     data = "0x" + _creation_code() + encode(["address", "uint8"], [owner, int(behaviour)]).hex()
     sent = anvil.rpc("eth_sendTransaction", {"from": account, "data": data, "gas": hex(_GAS)})
-    deadline_s = time.monotonic() + _MINED_TIMEOUT_S
-    while (receipt := anvil.rpc("eth_getTransactionReceipt", sent)) is None:
-        assert time.monotonic() < deadline_s, "the wallet was not deployed in time"
-        time.sleep(0.05)
-    assert receipt["status"] == "0x1", receipt
-    return str(to_checksum_address(receipt["contractAddress"]))
+    return str(to_checksum_address(anvil.wait_for_success(sent)["contractAddress"]))
 
 
 def recover_account(digest: str, signature: str) -> str | None:

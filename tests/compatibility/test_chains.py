@@ -38,7 +38,7 @@ def play_a_round(snapshot: Snapshot, url: str) -> None:
         snapshot.assert_consistent(hub)
         node = JsonRpcChainView(url, hub.deployment)
         assert node.round(TASK, 1).phase is Phase.FINAL
-        assert node.approved_policy_digest(TASK, hub.networks[0].address)
+        assert node.approved_policy_digest(TASK, hub.consortium.addresses[0])
         with pytest.raises(NodeRefusalError, match="no task 2"):
             node.task(2)
         store = FolderArtifactSource(hub.settings.artifact_folder)

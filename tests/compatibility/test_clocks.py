@@ -35,7 +35,7 @@ def test_node_with_clock_skew_follows_the_chains_deadlines(
         initial.chain.rpc("evm_mine", int(true_time()) + 1)
         monkeypatch.setattr(time, "time", lambda: true_time() + ahead_s)
         chain = JsonRpcChainView(url, hub.deployment)
-        checks = NodeChecks(hub.networks[0].address, chain, Clock())
+        checks = NodeChecks(hub.consortium.addresses[0], chain, Clock())
         facts = replace(chain.round(TASK, 1), deadline_unix_s=int(true_time()) + 120)
         checks.require_in_time(facts)
         left_s = checks.work_deadline_unix_s(facts) - time.time()

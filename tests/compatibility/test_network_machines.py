@@ -28,8 +28,8 @@ from deploy.demo import random_llama
 from deploy.hub.superlink_client import register_node
 from orchestrator.identity.node_sign_in import NodeSignInService
 from tests.chain.anvil import running_anvil
+from tests.chain.consortium import COUNCIL_KEYS, MEMBERS, ChainConsortium
 from tests.chain.hub_on_anvil import Hub, hub_on
-from tests.chain.world import COUNCIL_KEYS, MEMBERS, World
 from tests.support.certificates import self_signed
 from tests.support.flower_rig import BINARIES, FlowerRig, until
 from tests.support.local_world import JOB_COMMAND, draft, write_records
@@ -56,7 +56,7 @@ class Consortium:
             "secret"
         ]
         invite = Invite.without_secret(
-            network, self.url, self.rig.tls[0].read_text(), self.hub.world.deployment
+            network, self.url, self.rig.tls[0].read_text(), self.hub.consortium.deployment
         )
         file.write_text(invite.to_json_with_secret(secret), encoding="utf-16", newline="\r\n")
         return file
@@ -83,8 +83,8 @@ class Consortium:
 def consortium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consortium]:
     folder = tmp_path_factory.mktemp("hub")
     with running_anvil(folder / "anvil.log") as anvil:
-        world = World.build(anvil, folder, groups=())
-        with hub_on(world, folder) as hub, serving(hub) as api:  # type: ignore[arg-type]
+        scripted = ChainConsortium.deploy(anvil, folder, groups=())
+        with hub_on(scripted, folder) as hub, serving(hub) as api:  # type: ignore[arg-type]
             rig = FlowerRig(folder, {}, tls=self_signed(folder), api_port=httpx.URL(api).port or 0)
             url = f"https://127.0.0.1:{rig.proxy_port}"
             object.__setattr__(hub.app.state.services[NodeSignInService], "public_url", url)
@@ -208,14 +208,14 @@ def test_invite_to_round_works_after_moving_the_folders(
         reserve_port(),
     )
     assert "--rpc-url is missing" in terminal.collegium(*init, exit_code=2)
-    init += ("--rpc-url", consortium.hub.world.anvil.rpc_url)
+    init += ("--rpc-url", consortium.hub.consortium.anvil.rpc_url)
     killed = terminal.start(*init)
     until((made_at / "node" / "federation" / "server").exists, TIMEOUT_S, "init to be half done")
     for process in (killed, *killed.children()):
         process.kill()
     killed.wait()
     output = terminal.collegium(*init)
-    assert all(address in output for address in (consortium.hub.world.deployment.council, *MEMBERS))
+    assert all(address in output for address in (consortium.hub.consortium.deployment.council, *MEMBERS))
     before = files_in(made_at)
     node = terminal.data("node", "init", "--folder", made_at / "node")
     assert files_in(made_at) == before
@@ -350,7 +350,7 @@ def test_init_as_root_gives_each_component_its_own_user(
     assert "`collegium node init`" in machine.collegium("node", "doctor", exit_code=2)
     node = machine.data(
         *("node", "init", "--invite", consortium.invite("boreas", tmp_path / "invite"), "--site", "nord"),
-        *("--rpc-url", consortium.hub.world.anvil.rpc_url, "--server-host", "localhost"),
+        *("--rpc-url", consortium.hub.consortium.anvil.rpc_url, "--server-host", "localhost"),
         *("--server-port", reserve_port(), "--supernode-port", reserve_port()),
     )
     records = "/var/lib/records"

@@ -3,15 +3,14 @@
 import gzip
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-import httpx
 import psutil
-from eth_utils.address import to_checksum_address
 
 from tests.chain.anvil import Anvil, running_anvil, start_anvil
+from tests.chain.consortium import PAYER
 
 CHAIN_DEADLINE_S = 30.0
 _ORDER = ("--order", "fifo")
@@ -19,22 +18,18 @@ _ORDER = ("--order", "fifo")
 
 @dataclass
 class Chain:
-    """Anvil with a persistent connection. With automatic mining off, only ``seal`` mines blocks."""
+    """A chain on which, with automatic mining off, only ``seal`` mines blocks."""
 
     anvil: Anvil
-    _client: httpx.Client = field(default_factory=lambda: httpx.Client(timeout=CHAIN_DEADLINE_S))
     _saved: int = 0
 
     def rpc(self, method: str, *parameters: object) -> Any:
         """Make a JSON-RPC call and return its result."""
-        body = {"jsonrpc": "2.0", "id": 1, "method": method, "params": list(parameters)}
-        response = self._client.post(self.anvil.rpc_url, json=body).json()
-        assert "error" not in response, response
-        return response["result"]
+        return self.anvil.rpc(method, *parameters)
 
     def head(self) -> int:
         """Return the latest block number."""
-        return int(self.rpc("eth_blockNumber"), 16)
+        return self.anvil.head()
 
     def seal(self, blocks: int = 1) -> None:
         """Mine blocks with the pending transactions."""
@@ -45,26 +40,15 @@ class Chain:
         status = self.rpc("txpool_status")
         return int(status["pending"], 16) + int(status["queued"], 16)
 
-    @property
-    def outsider(self) -> str:
-        """A funded account that does not belong to the hub."""
-        return to_checksum_address(self.rpc("eth_accounts")[0])
-
     def send(self, address: str, data: bytes) -> None:
-        """Send a transaction from ``outsider``, bypassing the hub, and mine it."""
-        sent = self.rpc(
-            "eth_sendTransaction", {"from": self.outsider, "to": address, "data": "0x" + data.hex()}
-        )
+        """Send a transaction from an account that does not belong to the hub, and mine it."""
+        sent = self.rpc("eth_sendTransaction", {"from": PAYER, "to": address, "data": "0x" + data.hex()})
         self.seal()
-        assert self.rpc("eth_getTransactionReceipt", sent)["status"] == "0x1"
+        self.anvil.wait_for_success(sent)
 
     def reorganise(self, depth: int) -> None:
         """Replace the newest blocks with empty ones."""
         self.rpc("anvil_reorg", depth, [])
-
-    def call(self, address: str, data: bytes) -> bytes:
-        """Return the result of an ``eth_call``."""
-        return bytes.fromhex(self.rpc("eth_call", {"to": address, "data": "0x" + data.hex()}, "latest")[2:])
 
     def transactions(self, first_block: int) -> list[tuple[dict[str, Any], dict[str, Any]]]:
         """Every transaction from a block on, with its receipt."""

@@ -44,7 +44,7 @@ def snapshot(request: pytest.FixtureRequest, initial: Snapshot) -> Iterator[Snap
 @pytest.fixture(scope="session")
 def two_networks(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Snapshot]:
     """Two networks, and a task that both propose and vote in."""
-    with initial_snapshot(tmp_path_factory.mktemp("faults-flower"), None, networks=NODES) as snapshot:
+    with initial_snapshot(tmp_path_factory.mktemp("faults-flower"), None, networks=len(NODES)) as snapshot:
         yield snapshot
 
 

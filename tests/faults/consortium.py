@@ -9,14 +9,14 @@ from pathlib import Path
 from deploy.hub.superlink_client import CONNECTION
 from orchestrator.common.clock import SystemClock
 from orchestrator.identity.tokens import TokenService
+from tests.chain.scripted_nodes import ScriptedNode, create_nodes
 from tests.faults.hub import Hub, eventually
 from tests.faults.snapshot import Snapshot
 from tests.support.flower_rig import FlowerRig
 from tests.support.node_settings import set_settings
-from tests.support.orchestrator_rig import NETWORKS, Network
 from tier_global.flower.bundle import installed_bundle
 
-NODES = NETWORKS[:2]
+NODES = create_nodes((1, 2))
 ROUND_DEADLINE_S = 600.0
 JOB_S = 1.0
 """How long a node trains or evaluates."""
@@ -31,15 +31,15 @@ class Consortium:
     hub: Hub
     rig: FlowerRig
 
-    def start_node(self, network: Network) -> None:
+    def start_node(self, network: ScriptedNode) -> None:
         """Start a network's node."""
         self.rig.start_node(network.name, self.node_folder(network) / "node.toml")
 
-    def node_folder(self, network: Network) -> Path:
+    def node_folder(self, network: ScriptedNode) -> Path:
         """Return the folder of a network's node."""
         return self.rig.folder / "nodes" / network.name
 
-    def jobs(self, network: Network) -> list[str]:
+    def jobs(self, network: ScriptedNode) -> list[str]:
         """The inner jobs that a node has run, oldest first."""
         file = self.node_folder(network) / "hospitals" / "node.toml.jobs"
         return [json.loads(line)["job"] for line in file.read_text().splitlines()] if file.exists() else []
@@ -114,13 +114,13 @@ def write_connection(home: Path, rig: FlowerRig) -> None:
     )
 
 
-def write_node(deployed: Consortium, network: Network) -> None:
+def write_node(deployed: Consortium, network: ScriptedNode) -> None:
     """Write a node's key and settings."""
     folder = deployed.node_folder(network)
     folder.mkdir(parents=True)
     key_file = folder / "node.key"
     key_file.touch(mode=0o600)
-    key_file.write_text("0x" + network.key.hex())
+    key_file.write_text(network.key)
     (folder / "hospitals").mkdir()
     config = {
         "address": network.address,

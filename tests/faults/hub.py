@@ -1,4 +1,4 @@
-"""A hub on a real chain whose processes can be killed, and scripted nodes that play a round with it.
+"""A hub on a real chain whose processes can be killed, and to which scripted nodes send a round.
 
 The worker is a subprocess. The API runs in-process unless a test needs to kill it. The test mines the blocks.
 """
@@ -8,7 +8,7 @@ import multiprocessing
 import os
 import signal
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -20,7 +20,7 @@ import httpx
 from fastapi.testclient import TestClient
 
 from collegium.common.web.errors import DatabaseUnavailableError
-from contracts.aggregation import Contribution, aggregate
+from contracts.api.rounds import RoundResponse
 from contracts.digests import sha256_digest
 from contracts.protocol.terms import Terms
 from deploy.consortium.deployed.ports import reserve_port
@@ -31,10 +31,10 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.database import connect_database
 from orchestrator.settings import Settings, load_settings
 from orchestrator.web.idempotency.service import CLAIM_TIMEOUT_S
+from tests.chain.consortium import ChainConsortium
+from tests.chain.scripted_nodes import ScriptedRound, Submission
 from tests.faults.chain import Chain
 from tests.faults.killable import KillPoint, run_worker, serve_api
-from tests.support.orchestrator_rig import BY_ADDRESS, MANIFEST, NETWORKS, Network, task_spec
-from tests.support.views import Views
 
 TASK = 1
 ROUND = f"/v1/tasks/{TASK}/rounds/1"
@@ -44,7 +44,6 @@ CASE_DEADLINE_S = 240.0
 """Generous, because a step that takes seconds can take minutes on a busy machine."""
 DEEPEST_REORGANISATION = 14
 """Deeper than any test's reorganisation, and than the hub's confirmation depth."""
-FOREVER_UNIX_S = 1 << 40
 TICK_S = 0.02
 RESEND_AFTER_S = 1.0
 """The delay after which a node resends a message, in tests that enable resending."""
@@ -85,6 +84,7 @@ class Hub:
     """API, worker process and nodes over one database and the chain."""
 
     chain: Chain
+    consortium: ChainConsortium
     environment: dict[str, str]
     folder: Path
     token: str
@@ -96,7 +96,6 @@ class Hub:
     """How many workers were killed."""
     silent_in: str | None = None
     """A phase in which the nodes send nothing."""
-    networks: Sequence[Network] = NETWORKS
     plays_nodes: bool = True
     """Whether the test sends the nodes' round messages; otherwise it sends only their approvals."""
     nodes_open: bool = False
@@ -116,16 +115,13 @@ class Hub:
     _api: httpx.Client | None = None
     _round_at: Block | None = None
     _round: dict[str, Any] | None = None
-    _artifacts: dict[str, bytes] = field(default_factory=dict)
     _sent_s: dict[tuple[str, ...], float] = field(default_factory=dict)
     _open: ExitStack = field(default_factory=ExitStack)
 
     def __post_init__(self) -> None:
         with mock.patch.dict(os.environ, self.environment):
             self.settings: Settings = load_settings()
-        self.deployment = self.settings.deployment()
-        self.domain = self.deployment.rounds_domain
-        self.views = Views(self.deployment, self.chain.call)
+        self.deployment, self.views = self.consortium.deployment, self.consortium.views
         self.database = connect_database(self.settings.database_url)
         self._open.callback(self.database.close)
 
@@ -271,13 +267,6 @@ class Hub:
         assert response.is_success, response.text
         return response.json()
 
-    def try_post(self, path: str, body: dict[str, Any]) -> bool:
-        """POST, and return whether the hub accepted it now."""
-        with suppress(RetryLaterError):
-            self.post(path, body)
-            return True
-        return False
-
     def put(self, data: bytes) -> str:
         """Upload an artifact and return its digest. Raises RetryLaterError."""
         digest = sha256_digest(data)
@@ -285,13 +274,16 @@ class Hub:
         assert response.is_success, response.text
         return digest
 
+    def upload(self, *digests: str) -> None:
+        """Upload artifacts of the consortium. Raises RetryLaterError."""
+        for digest in digests:
+            self.put(self.consortium.artifacts.read(digest))
+
     def artifact(self, digest: str) -> bytes:
-        """Download an artifact, with caching. Raises RetryLaterError."""
-        if digest not in self._artifacts:
-            response = self.request("GET", f"/v1/artifacts/{digest}")
-            assert response.is_success, response.text
-            self._artifacts[digest] = response.content
-        return self._artifacts[digest]
+        """Download an artifact. Raises RetryLaterError."""
+        response = self.request("GET", f"/v1/artifacts/{digest}")
+        assert response.is_success, response.text
+        return response.content
 
     def round(self) -> dict[str, Any] | None:
         """Return the first round, or None until it is requested; cached per block. Raises RetryLaterError."""
@@ -324,57 +316,34 @@ class Hub:
         if phase == self.silent_in:
             return
         if state is None or phase == "requested":
-            for network in self.networks:
-                self._approve(network)
-        elif not self.plays_nodes:
-            return
-        elif phase == "training":
-            self._send_all(state, "proposers", "proposals", self._proposal)
-        elif phase == "opening" and self.nodes_open:
-            self._send_all(state, "sealed", "openings", self._opening)
-        elif phase == "committing":
-            self._send_all(state, "voters", "commits", lambda each, now: each.commit(self.domain, now))
-        elif phase == "revealing":
-            self._send_all(state, "voters", "reveals", lambda each, now: each.reveal(now))
-        elif phase == "attesting":
-            self._send_all(state, "voters", "attestations", self._attestation)
+            for node in self.consortium.nodes.values():
+                if (key := ("approval", node.address)) not in self._sent_s:
+                    self._send(key, node.sign_approval(self.deployment, TASK, self._terms_digest))
+        elif self.plays_nodes and (phase != "opening" or self.nodes_open):
+            scripted = self.script_round(state)
+            for address in scripted.senders:
+                if self._is_due(key := (phase, state["context"], address)):
+                    self._send(key, scripted.build_submission(address))
+
+    def script_round(self, state: dict[str, Any]) -> ScriptedRound:
+        """Return what honest nodes send in a state that the API reported."""
+        return self.consortium.script_round(TASK, 1, state=RoundResponse.model_validate(state))
 
     @cached_property
     def _terms_digest(self) -> str:
         # Not from the chain, which may be gone.
         return Terms.parse(self.request("GET", f"/v1/tasks/{TASK}").json()["terms"]).digest
 
-    def _approve(self, network: Network) -> None:
-        key = ("approvals", network.name)
+    def _is_due(self, key: tuple[str, ...]) -> bool:
         if key not in self._sent_s:
-            body = network.approval(self.deployment, TASK, self._terms_digest, FOREVER_UNIX_S)
-            if self.try_post(f"/v1/tasks/{TASK}/approvals", body):
-                self._sent_s[key] = time.monotonic()
+            return True
+        return self.resend_after_s is not None and time.monotonic() >= self._sent_s[key] + self.resend_after_s
 
-    def _proposal(self, network: Network, state: dict[str, Any]) -> dict[str, Any]:
-        self.put(network.adapter(1))
-        return network.proposal(self.domain, state)
-
-    def _opening(self, network: Network, state: dict[str, Any]) -> dict[str, Any]:
-        return {"message": network.opening(state).model_dump(mode="json")}
-
-    def _attestation(self, network: Network, state: dict[str, Any]) -> dict[str, Any]:
-        return network.attestation(self.domain, state, self.put(compute_aggregate(self, state)))
-
-    def _send_all(
-        self,
-        state: dict[str, Any],
-        role: str,
-        kind: str,
-        build_body: Callable[[Network, dict[str, Any]], dict[str, Any]],
-    ) -> None:
-        for node in state[role]:
-            key, now_s = (kind, state["context"], node), time.monotonic()
-            sent_s = self._sent_s.get(key)
-            if sent_s is not None and (self.resend_after_s is None or now_s < sent_s + self.resend_after_s):
-                continue
-            if self.try_post(f"{ROUND}/{kind}", build_body(BY_ADDRESS[node], state)):
-                self._sent_s[key] = now_s
+    def _send(self, key: tuple[str, ...], submission: Submission) -> None:
+        self.upload(*submission.artifacts.values())
+        with suppress(RetryLaterError):
+            self.post(submission.api_path, submission.api_body)
+            self._sent_s[key] = time.monotonic()
 
     # --- a whole round
 
@@ -441,16 +410,3 @@ class Hub:
         with suppress(DatabaseUnavailableError), self.database.read() as unit:
             return unit[ProjectionRepository].last_block()
         return None
-
-
-def compute_aggregate(hub: Hub, state: dict[str, Any]) -> bytes:
-    """Compute the aggregate from the accepted adapters in the hub's store."""
-    accepted = [
-        Contribution(
-            each["node"], each["adapter_digest"], MANIFEST.decode(hub.artifact(each["adapter_digest"]))
-        )
-        for each in state["proposals"]
-        if each["standing"] == "accepted"
-    ]
-    parent = MANIFEST.decode(hub.artifact(state["parent_digest"]))
-    return MANIFEST.encode(aggregate(task_spec().aggregation, accepted, parent=parent))

@@ -1,8 +1,13 @@
 """The share of a sweep that one run tries. The sweeps have hundreds of cases, and each plays a round."""
 
 import os
+from collections.abc import Sequence
 from datetime import UTC, datetime
+from typing import TypeVar
 
+from tests.faults.hub import PHASES
+
+_T = TypeVar("_T")
 STRIDE = 5
 """Coprime with the length of `ROTATION`, so that CI reaches every case in turn."""
 
@@ -12,3 +17,14 @@ def sample_cases(count: int) -> range:
     if os.environ.get("COLLEGIUM_DEEP") == "1":
         return range(1, count + 1)
     return range(1 + datetime.now(UTC).toordinal() % min(STRIDE, count), count + 1, STRIDE)
+
+
+def sample_variants(variants: Sequence[_T], phase: str) -> Sequence[_T]:
+    """Return one variant of a fault: the next for each phase and each day. With `DEEP=1`, all of them.
+
+    There are more phases than variants, so a run tries every phase and every variant.
+    """
+    assert len(variants) <= len(PHASES)
+    if os.environ.get("COLLEGIUM_DEEP") == "1":
+        return variants
+    return [variants[(datetime.now(UTC).toordinal() + PHASES.index(phase)) % len(variants)]]

@@ -3,28 +3,15 @@
 import shutil
 import sqlite3
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, closing, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from eth_account import Account
 from sqlalchemy import make_url
 
 from contracts.digests import sha256_digest
-from contracts.protocol.governance_actions import (
-    Admit,
-    CreateTask,
-    GovernanceAction,
-    GovernanceActionFile,
-    GovernanceCall,
-)
-from contracts.protocol.messages import ZERO_ADDRESS
-from contracts.protocol.signatures import derive_address
-from contracts.protocol.terms import DAY_S, Terms
 from contracts.protocol.views import calldata
-from contracts.task import TaskSpec
-from orchestrator.chain.deploy import deploy
 from orchestrator.chain.projection.tables import PROJECTION_TABLES
 from orchestrator.common.clock import SystemClock
 from orchestrator.database import connect_database
@@ -32,25 +19,16 @@ from orchestrator.identity.tokens import TokenService
 from orchestrator.migrations.migrate import migrate
 from orchestrator.settings import Settings
 from orchestrator.worker.loop import build_worker
-from tests.chain.anvil import Anvil
+from tests.chain.consortium import RELAYER_KEY, ChainConsortium, write_key
 from tests.faults.chain import Chain, snapshot_chain
-from tests.faults.hub import DEEPEST_REORGANISATION, PHASES, ROUND, TASK, Hub, compute_aggregate, eventually
+from tests.faults.hub import DEEPEST_REORGANISATION, PHASES, ROUND, TASK, Hub, eventually
 from tests.support.databases import all_rows, new_database
-from tests.support.orchestrator_rig import (
-    COUNCIL_KEYS,
-    INITIAL_ADAPTER,
-    NETWORKS,
-    REPORT,
-    Network,
-    build_terms,
-    task_spec,
-)
 from tests.support.postgresql import PostgresqlServer
 
 PHASE_S = 20_000
 """Longer than any reorganisation or clock jump in a test advances the chain's time."""
+NETWORKS = 4
 PROPOSERS = 3
-THRESHOLD = 2
 _PROJECTION = [table.name for table in PROJECTION_TABLES]
 
 cases: Counter[str] = Counter()
@@ -100,6 +78,7 @@ class Snapshot:
     """A chain and a database at one moment; each case plays on a copy."""
 
     chain: Chain
+    consortium: ChainConsortium
     databases: Databases
     database_url: str
     environment: dict[str, str]
@@ -109,7 +88,6 @@ class Snapshot:
     first_block: int
     """The first block after the setup."""
     phase: str = PHASES[0]
-    networks: Sequence[Network] = NETWORKS
     _copies: int = 0
 
     @contextmanager
@@ -137,7 +115,7 @@ class Snapshot:
             environment["COLLEGIUM_RPC_URL"] = rpc_url
         if second_rpc_url is not None:
             environment["COLLEGIUM_SECOND_RPC_URL"] = second_rpc_url
-        hub = Hub(self.chain, environment, folder, self.token, resend_after_s, networks=self.networks)
+        hub = Hub(self.chain, self.consortium, environment, folder, self.token, resend_after_s)
         try:
             yield hub
         except BaseException as error:
@@ -166,7 +144,7 @@ class Snapshot:
         self._rewind()
         url = self.databases.copy(self.database_url, folder)
         environment = self.environment | {"COLLEGIUM_DATABASE_URL": url}
-        hub = Hub(self.chain, environment, folder, self.token, networks=self.networks)
+        hub = Hub(self.chain, self.consortium, environment, folder, self.token)
         hub.silent_in = phase
         if phase == "opening":
             _play_to_opening(hub)
@@ -193,10 +171,14 @@ class Snapshot:
         """Assert that the round is final, nothing is lost or duplicated, and the projection is right."""
         state = hub.get(ROUND)
         assert state["phase"] == "final"
-        assert len(state["proposals"]) == len(state["proposers"]) == min(PROPOSERS, len(self.networks))
-        assert [vote["revealed"] for vote in state["votes"]] == [True] * len(self.networks)
+        assert (
+            len(state["proposals"]) == len(state["proposers"]) == min(PROPOSERS, len(self.consortium.nodes))
+        )
+        assert [vote["revealed"] for vote in state["votes"]] == [True] * len(self.consortium.nodes)
         assert state["faults"] == []
-        assert state["aggregate_digest"] == sha256_digest(compute_aggregate(hub, state))
+        assert state["aggregate_digest"] == sha256_digest(
+            hub.script_round(state).compute_aggregate(hub.artifact)
+        )
         assert "unexpected error" not in (hub.folder / "worker.log").read_text()
         self._assert_exactly_once(hub)
         self.assert_projection_rebuilds(hub)
@@ -213,7 +195,7 @@ class Snapshot:
         assert set(succeeded.values()) == {1}
         state, task = hub.get(ROUND), hub.get(f"/v1/tasks/{TASK}")
         earned = {each["group"]: each["points"] for each in state["points"]}
-        for group in range(1, len(self.networks) + 1):
+        for group in range(1, len(self.consortium.nodes) + 1):
             on_chain = hub.views.read(int, "Rounds", "pointsOf", TASK, group)
             assert task["points"].get(str(group), 0) == earned.get(group, 0) == on_chain
         assert sum(earned.values()) > 0
@@ -263,23 +245,17 @@ def initial_snapshot(
     folder: Path,
     server: PostgresqlServer | None,
     running_chain: Callable[[Path], AbstractContextManager[Chain]] = snapshot_chain,
-    networks: Sequence[Network] = NETWORKS,
+    networks: int = NETWORKS,
     pool: int = 0,
 ) -> Iterator[Snapshot]:
     """Yield a hub with admitted nodes and an unapproved task, which is funded if ``pool`` is set."""
     with running_chain(folder) as chain:
         anvil = chain.anvil
-        key = _write_key(folder / "relayer", anvil)
-        deployment = deploy(
-            anvil.rpc_url,
-            key,
-            [derive_address(each) for each in COUNCIL_KEYS],
-            THRESHOLD,
-            helper=derive_address(key),
-            min_phase_s=1,
-            test_token_holder=chain.outsider if pool else None,
-        )
-        (folder / "deployment.json").write_bytes(deployment.to_json())
+        (own := folder / "consortium").mkdir()
+        groups = range(1, networks + 1)
+        consortium = ChainConsortium.deploy(anvil, own, groups=groups, collateral=0 if pool else None)
+        consortium.create_task(pool=pool, is_approved=False, **build_terms(networks))
+        (folder / "deployment.json").write_bytes(consortium.deployment.to_json())
         databases = Databases(server)
         url = databases.new(folder)
         environment = {
@@ -287,67 +263,30 @@ def initial_snapshot(
             "COLLEGIUM_ARTIFACT_FOLDER": str(folder / "artifacts"),
             "COLLEGIUM_RPC_URL": anvil.rpc_url,
             "COLLEGIUM_DEPLOYMENT_FILE": str(folder / "deployment.json"),
-            "COLLEGIUM_RELAYER_KEY_FILE": str(folder / "relayer"),
+            "COLLEGIUM_RELAYER_KEY_FILE": str(write_key(folder / "relayer", RELAYER_KEY)),
             "COLLEGIUM_POLL_S": "0.01",
             "COLLEGIUM_CONFIRMATIONS": "12",
         }
         database = connect_database(url)
         token = TokenService(database, SystemClock()).issue("admin", "admin")
         database.close()
-        hub = Hub(chain, environment, folder, token, networks=networks)
-        _make_ready(hub, pool)
-        hub.close()
-        mark = chain.mark()
+        chain.rpc("evm_setAutomine", False)
+        # Bury the setup deeper than any later reorganisation.
+        chain.seal(DEEPEST_REORGANISATION)
+        with closing(Hub(chain, consortium, environment, folder, token)) as hub:
+            spec = consortium.specs[TASK]
+            hub.upload(spec.digest, spec.initial_adapter_digest)
+            _index(hub.settings)
         yield Snapshot(
-            *(chain, databases, url, environment, folder, token, mark, chain.head() + 1),
-            networks=networks,
+            chain, consortium, databases, url, environment, folder, token, chain.mark(), chain.head() + 1
         )
 
 
-def _make_ready(hub: Hub, pool: int) -> None:
-    chain, spec = hub.chain, task_spec()
-    chain.rpc("evm_setAutomine", False)
-    for data in (spec.canonical_bytes(), INITIAL_ADAPTER, REPORT):
-        hub.put(data)
-    for group, network in enumerate(hub.networks, start=1):
-        execute(hub, Admit(node=network.address, signer=network.address, group=group))
-    execute(hub, one_round_task(hub, spec))
-    if treasury := hub.deployment.treasury:
-        chain.send(hub.views.read(str, "Treasury", "token"), calldata("TestToken", "approve", treasury, pool))
-        chain.send(treasury, calldata("Treasury", "fund", TASK, pool))
-    # Bury the setup deeper than any later reorganisation.
-    chain.seal(DEEPEST_REORGANISATION)
-    _index(hub.settings)
-
-
-def one_round_task(hub: Hub, spec: TaskSpec) -> CreateTask:
-    """A task that begins when all networks have approved it."""
-    lengths = {
-        f"{name}_s": PHASE_S
-        for name in ("training", "committing", "revealing", "attesting", "appeal", "notice")
-    }
-    own = {
+def build_terms(networks: int) -> dict[str, int]:
+    """Return the terms of a task with one round, which begins when all networks have approved it."""
+    phases = ("training", "committing", "revealing", "attesting", "appeal", "notice")
+    return {f"{name}_s": PHASE_S for name in phases} | {
         "rounds": 1,
         "proposers": PROPOSERS,
-        "min_seats": len(hub.networks),
-        "gate": hub.deployment.treasury or ZERO_ADDRESS,
+        "min_seats": networks,
     }
-    return CreateTask(terms=Terms.parse(build_terms(spec, **lengths, **own)))
-
-
-def execute(hub: Hub, call: GovernanceCall) -> None:
-    """Sign a governance action and send it directly to the chain, bypassing the hub."""
-    file = GovernanceActionFile(
-        action=GovernanceAction.draft(call, hub.deployment, expiry_unix_s=SystemClock().now_unix_s() + DAY_S)
-    )
-    for key in COUNCIL_KEYS[:THRESHOLD]:
-        file = file.signed(key)
-    hub.chain.send(hub.deployment.council, file.calldata)
-
-
-def _write_key(path: Path, anvil: Anvil) -> str:
-    key = "0x" + bytes(Account.create().key).hex()
-    path.touch(mode=0o600)
-    path.write_text(key)
-    anvil.give_gas(str(Account.from_key(key).address))
-    return key

@@ -7,7 +7,6 @@ import pytest
 
 from tests.faults.hub import ROUND
 from tests.faults.snapshot import Snapshot
-from tests.support.orchestrator_rig import BY_ADDRESS
 
 COPIES = 4
 
@@ -24,11 +23,10 @@ def test_every_message_resent_at_every_poll(initial: Snapshot) -> None:
 def test_concurrent_duplicates_create_one_intent(snapshot: Snapshot) -> None:
     with snapshot.case("copies of a message at the same time") as hub, ThreadPoolExecutor(COPIES) as threads:
         hub.start_worker()
-        state = hub.get(ROUND)
-        for node in state["proposers"]:
-            hub.put(BY_ADDRESS[node].adapter(1))
-            body = BY_ADDRESS[node].proposal(hub.domain, state)
-            deliver = partial(hub.api.post, f"{ROUND}/proposals", json=body)
+        scripted = hub.script_round(hub.get(ROUND))
+        for proposal in map(scripted.build_submission, scripted.senders):
+            hub.upload(*proposal.artifacts.values())
+            deliver = partial(hub.api.post, proposal.api_path, json=proposal.api_body)
             responses = [each.result() for each in [threads.submit(deliver) for _ in range(COPIES)]]
             # In a race, one request records the message and the other is told to retry.
             assert {response.status_code for response in responses} <= {202, 409}

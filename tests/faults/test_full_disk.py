@@ -6,6 +6,7 @@ from contextlib import contextmanager
 
 from contracts.digests import sha256_digest
 from tests.faults.conftest import ON_SQLITE
+from tests.faults.hub import PHASES, ROUND
 from tests.faults.snapshot import Snapshot
 
 TICKS = 30
@@ -46,6 +47,11 @@ def test_the_api_cannot_write_its_database(snapshot: Snapshot) -> None:
         hub.nodes_open = True
         # Opens the database, so that reading it goes on.
         hub.get("/v1/tasks")
+        if snapshot.phase != PHASES[0]:
+            # The nodes live in this process too, so they write their own files first.
+            scripted = hub.script_round(hub.get(ROUND))
+            for sender in scripted.senders:
+                scripted.build_submission(sender)
         with full_disk():
             hub.act()
         assert hub.sent == 0

@@ -18,12 +18,12 @@ from contracts.digests import sha256_digest
 from contracts.protocol.governance_actions import GovernanceActionFile
 from contracts.protocol.signatures import derive_address
 from orchestrator.artifacts.uploads import CHUNK_BYTES
+from tests.chain.consortium import COUNCIL_KEYS, THRESHOLD
 from tests.faults.conftest import ON_SQLITE
 from tests.faults.hub import CLOSED, Hub, RetryLaterError, eventually
 from tests.faults.killable import KillPoint
-from tests.faults.sampling import sample_cases
-from tests.faults.snapshot import PROPOSERS, THRESHOLD, Snapshot, cases
-from tests.support.orchestrator_rig import COUNCIL_KEYS, NETWORKS
+from tests.faults.sampling import sample_cases, sample_variants
+from tests.faults.snapshot import NETWORKS, PROPOSERS, Snapshot, cases
 
 Side = Literal["before", "after"]
 SIDES: tuple[Side, Side] = ("before", "after")
@@ -124,21 +124,21 @@ def admit(hub: Hub, group: int) -> str:
 def test_action_whose_response_was_lost_is_executed_once(initial: Snapshot, side: Side) -> None:
     with initial.case("undisturbed") as hub:
         hub.start_api()
-        actions = [admit(hub, len(NETWORKS) + 1)]
+        actions = [admit(hub, NETWORKS + 1)]
         commits = len(hub.journal("api-commits"))
         assert commits >= 9
         for number in range(1, commits + 1):
             cases[f"kill -9 of the API {side} a commit of a governance action"] += 1
             hub.kill_api()
             hub.start_api(KillPoint(number, side))
-            attempt = partial(admit, hub, len(NETWORKS) + 1 + number)
+            attempt = partial(admit, hub, NETWORKS + 1 + number)
             actions.append(retry_until_done(hub, attempt))
             assert hub.api_deaths == number
             assert attempt() == actions[-1]
         play_on(initial, hub)
         known = {each["action"]: each["status"] for each in hub.get("/v1/governance-actions")["items"]}
         assert known == dict.fromkeys(actions, "executed")
-        assert len(hub.get("/v1/nodes")["items"]) == len(NETWORKS) + len(actions)
+        assert len(hub.get("/v1/nodes")["items"]) == NETWORKS + len(actions)
 
 
 # --- uploads
@@ -204,8 +204,13 @@ def test_an_api_killed_at_any_call_to_the_file_system(snapshot: Snapshot, upload
 
 
 @ON_SQLITE
-@pytest.mark.parametrize("chunked", [False, True])
-def test_an_api_killed_while_a_body_arrives(snapshot: Snapshot, chunked: bool) -> None:
+def test_an_api_killed_while_a_body_arrives(snapshot: Snapshot) -> None:
+    for chunked in sample_variants((False, True), snapshot.phase):
+        kill_api_during_upload(snapshot, chunked)
+
+
+def kill_api_during_upload(snapshot: Snapshot, chunked: bool) -> None:
+    """Kill the API when it has stored part of a body, then upload again and finish the round."""
     data = new_artifact(LARGE_ARTIFACT_BYTES)
     path = f"/v1/artifacts/{sha256_digest(data)}"
     with snapshot.case(f"kill -9 of the API in the middle of an upload, {snapshot.phase}") as hub:

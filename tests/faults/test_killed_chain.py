@@ -9,6 +9,7 @@ import pytest
 
 from tests.faults.chain import KillableChain, killable_chain
 from tests.faults.hub import PHASES, REBROADCAST_S, RESEND_AFTER_S, Hub, eventually
+from tests.faults.sampling import sample_variants
 from tests.faults.snapshot import Snapshot, initial_snapshot
 
 TRIES_AGAIN = "iteration failed"
@@ -54,8 +55,13 @@ def test_pending_transactions_are_lost(snapshot: Snapshot) -> None:
         finish(snapshot, hub)
 
 
-@pytest.mark.parametrize("blocks", LOST_BLOCKS)
-def test_blocks_are_lost(snapshot: Snapshot, blocks: int) -> None:
+def test_blocks_are_lost(snapshot: Snapshot) -> None:
+    for blocks in sample_variants(LOST_BLOCKS, snapshot.phase):
+        lose_blocks(snapshot, blocks)
+
+
+def lose_blocks(snapshot: Snapshot, blocks: int) -> None:
+    """Restart the chain without its newest blocks, which the hub has indexed, and finish the round."""
     chain = as_killable(snapshot)
     name = f"kill -9 of the chain, {blocks} blocks lost, {snapshot.phase}"
     with snapshot.case(name, resend_after_s=RESEND_AFTER_S) as hub:

@@ -47,9 +47,11 @@ def test_workers_that_die_at_their_first_commit_pay_everybody_once(tmp_path: Pat
         hub.play_to_the_end()
         initial.assert_consistent(hub)
         task, token = hub.get(f"/v1/tasks/{TASK}"), hub.views.read(str, "Treasury", "token")
-        for group, network in enumerate(hub.networks, start=1):
-            held = int.from_bytes(hub.chain.call(token, calldata("TestToken", "balanceOf", network.address)))
-            assert held == settlement.compute_payout(pool, 1, task["points"].get(str(group), 0))
+        for node in hub.consortium.nodes.values():
+            held = int.from_bytes(
+                hub.chain.anvil.call(token, calldata("TestToken", "balanceOf", node.address))
+            )
+            assert held == settlement.compute_payout(pool, 1, task["points"].get(str(node.group), 0))
         money = task["treasury"]
         assert money["rounds_booked"] == 1
         assert sum(map(int, money["claimed"].values())) + int(money["refunded"]) == pool

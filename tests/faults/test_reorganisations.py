@@ -2,10 +2,10 @@
 
 import pytest
 
+from tests.chain.scripted_nodes import build_spec
 from tests.faults.conftest import ON_SQLITE
 from tests.faults.hub import (
     DEEPEST_REORGANISATION,
-    FOREVER_UNIX_S,
     PHASES,
     REBROADCAST_S,
     RESEND_AFTER_S,
@@ -14,8 +14,7 @@ from tests.faults.hub import (
     eventually,
 )
 from tests.faults.sampling import sample_cases
-from tests.faults.snapshot import Snapshot, execute, one_round_task
-from tests.support.orchestrator_rig import NETWORKS, task_spec
+from tests.faults.snapshot import NETWORKS, Snapshot, build_terms
 
 SECOND_TASK = TASK + 1
 
@@ -47,7 +46,8 @@ def approvals(hub: Hub) -> list[str] | None:
 @ON_SQLITE
 def test_approval_is_mined_before_its_task_after_a_reorganisation(initial: Snapshot) -> None:
     """An outsider creates the task and the hub relays the approval, so no nonce orders the two."""
-    chain, spec = initial.chain, task_spec("another-task")
+    chain, consortium, spec = initial.chain, initial.consortium, build_spec("another-task")
+    creation, (node, *_) = consortium.draft_task(spec, **build_terms(NETWORKS)), consortium.nodes.values()
     with initial.case("reorganisation, an approval before its task") as hub:
         chain.seal(DEEPEST_REORGANISATION)
         hub.silent_in = PHASES[0]
@@ -55,19 +55,18 @@ def test_approval_is_mined_before_its_task_after_a_reorganisation(initial: Snaps
         eventually(hub.is_up_to_date)
         before = chain.head()
         hub.put(spec.canonical_bytes())
-        creation = one_round_task(hub, spec)
-        execute(hub, creation)
+        chain.send(hub.deployment.council, consortium.sign_action(creation).calldata)
         hub.play(lambda: approvals(hub) == [])
-        approval = NETWORKS[0].approval(hub.deployment, SECOND_TASK, creation.terms.digest, FOREVER_UNIX_S)
-        hub.post(f"/v1/tasks/{SECOND_TASK}/approvals", approval)
-        hub.play(lambda: approvals(hub) == [NETWORKS[0].address])
+        approval = node.sign_approval(hub.deployment, SECOND_TASK, creation.terms.digest)
+        hub.post(approval.api_path, approval.api_body)
+        hub.play(lambda: approvals(hub) == [node.address])
         chain.reorganise(chain.head() - before)
         hub.pass_time(REBROADCAST_S)
         eventually(chain.waiting)
         chain.seal()
-        execute(hub, creation)
+        chain.send(hub.deployment.council, consortium.sign_action(creation).calldata)
         hub.pass_time(REBROADCAST_S)
-        hub.play(lambda: approvals(hub) == [NETWORKS[0].address])
+        hub.play(lambda: approvals(hub) == [node.address])
         chain.seal(DEEPEST_REORGANISATION)
         hub.play(lambda: not chain.waiting() and hub.is_up_to_date() and hub.is_outbox_empty())
         hub.stop_worker()

@@ -18,6 +18,7 @@ from tests.chain.provider import Fault, running_provider
 from tests.faults.chain import from_state
 from tests.faults.conftest import ON_SQLITE
 from tests.faults.hub import CLOSED, DEEPEST_REORGANISATION, REBROADCAST_S, Hub, eventually
+from tests.faults.sampling import sample_variants
 from tests.faults.snapshot import Snapshot
 
 ROUND_DEADLINE_S = 600.0
@@ -90,19 +91,19 @@ def test_first_endpoint_lags(snapshot: Snapshot, tmp_path: Path) -> None:
 
 
 @ON_SQLITE
-@pytest.mark.parametrize("first", ["gone", "of another chain"])
-def test_first_endpoint_is_down_or_on_another_chain(snapshot: Snapshot, tmp_path: Path, first: str) -> None:
-    with (
-        another_node(tmp_path, None) as other_chain,
-        snapshot.case(
-            f"RPC: the first node is {first}, {snapshot.phase}",
-            rpc_url=NOWHERE if first == "gone" else other_chain.rpc_url,
-            second_rpc_url=snapshot.chain.anvil.rpc_url,
-        ) as hub,
-    ):
-        hub.start_worker()
-        eventually(lambda: "first RPC endpoint" in warnings(hub))
-        finish(snapshot, hub)
+def test_first_endpoint_is_down_or_on_another_chain(snapshot: Snapshot, tmp_path: Path) -> None:
+    for first in sample_variants(("gone", "of another chain"), snapshot.phase):
+        with (
+            another_node(tmp_path, None) as other_chain,
+            snapshot.case(
+                f"RPC: the first node is {first}, {snapshot.phase}",
+                rpc_url=NOWHERE if first == "gone" else other_chain.rpc_url,
+                second_rpc_url=snapshot.chain.anvil.rpc_url,
+            ) as hub,
+        ):
+            hub.start_worker()
+            eventually(lambda: "first RPC endpoint" in warnings(hub))
+            finish(snapshot, hub)
 
 
 @ON_SQLITE

@@ -18,8 +18,8 @@ from deploy.hub.builtin_chain.service import ensure_chain_runs
 from orchestrator.composition import open_database
 from orchestrator.worker.loop import build_worker
 from tests.chain.anvil import Anvil
+from tests.chain.consortium import MEMBERS
 from tests.chain.hub_folder import COUNCIL, HubFolder
-from tests.chain.world import MEMBERS
 from tests.formats import saved_states
 from tests.formats.schemas import FINGERPRINTS_FILE, STATES, compute_fingerprints
 from tests.support.kind_data import make_table

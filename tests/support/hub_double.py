@@ -32,8 +32,9 @@ from orchestrator.chain.ports import (
     RelayRevocation,
     RelayRotation,
 )
-from tests.chain.world import World
+from tests.chain.consortium import ChainConsortium
 from tests.support.api_examples import A_NODE, A_TASK, build_round_response
+from tests.support.lanes import send_call
 from tier_global.rounds.chain_view import JsonRpcChainView
 
 TOKEN_TEXT = "coordinator-token"
@@ -42,11 +43,11 @@ _ADVANCE_EVERY_S = 0.2
 
 
 class HubDouble:
-    """Serves one world. ``requests`` lists the writes; ``frozen_in`` holds rounds in a phase."""
+    """Serves one consortium. ``requests`` lists the writes; ``frozen_in`` holds rounds in a phase."""
 
-    def __init__(self, world: World) -> None:
-        self.world = world
-        self.chain = JsonRpcChainView(world.anvil.rpc_url, world.deployment)
+    def __init__(self, consortium: ChainConsortium) -> None:
+        self.consortium = consortium
+        self.chain = JsonRpcChainView(consortium.anvil.rpc_url, consortium.deployment)
         self.held: dict[tuple[int, str], Opening] = {}
         """The openings that it submits for the nodes, by task and node."""
         self.requests: list[str] = []
@@ -111,16 +112,16 @@ class HubDouble:
                 case "GET", ["nodes"]:
                     nodes = [
                         A_NODE | {"node": node, "signer": self.chain.node(node).signer}
-                        for node in self.world.nodes
+                        for node in self.consortium.nodes
                     ]
                     return 200, json.dumps({"items": nodes, "next_cursor": None}).encode()
                 case "GET" | "HEAD", ["artifacts", digest]:
-                    file = self.world.artifact_path(digest)
+                    file = self.consortium.artifacts.path(digest)
                     return (200, file.read_bytes()) if file.exists() else (404, b'{"code": "not_found"}')
                 case "PUT", ["artifacts", digest]:
                     if sha256_digest(body) != digest:
                         return 422, b'{"code": "digest_mismatch"}'
-                    self.world.store(body)
+                    self.consortium.artifacts.store(body)
                     return 201, b""
                 case "GET", ["tasks", task]:
                     view = self.chain.task(int(task))
@@ -169,7 +170,7 @@ class HubDouble:
 
     def _send(self, call: Call) -> tuple[int, bytes]:
         try:
-            self.world.send(call)
+            send_call(self.consortium.lane, call)
         except ContractRevertError as refusal:
             return 409, json.dumps({"code": "refused", "detail": refusal.reason}).encode()
         return 202, b'{"intent": 1, "status": "done"}'
@@ -190,9 +191,9 @@ class HubDouble:
         phase = view.phase
         for seal in view.seals if phase is Phase.OPENING else ():
             if opening := self.held.pop((task, seal.node), None):
-                self.world.send(RelayOpening(opening))
+                send_call(self.consortium.lane, RelayOpening(opening))
         if phase is Phase.REQUESTED:
-            self.world.anvil.mine(2)
-        if not phase.closed and phase is not self.frozen_in and self.world.reader.is_due(task):
-            self.world.send(Advance(task))
+            self.consortium.anvil.mine(2)
+        if not phase.closed and phase is not self.frozen_in and self.consortium.reader.is_due(task):
+            send_call(self.consortium.lane, Advance(task))
         return not phase.closed

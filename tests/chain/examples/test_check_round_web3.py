@@ -11,6 +11,8 @@ from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from itertools import product
 from pathlib import Path
+from typing import Any
+from unittest.mock import patch
 
 import httpx
 import pytest
@@ -25,20 +27,25 @@ from tests.support.protocol_examples import address
 SCRIPT = REPOSITORY / "examples" / "check-round-web3" / "check_round.py"
 
 
-def run_example(
+def build_arguments(
     history: ChainHistory, folder: Path, number: int, *, model: Path | None = None, rpc_url: str | None = None
-) -> subprocess.CompletedProcess[str]:
-    (folder / "deployment.json").write_bytes(history.driver.deployment.to_json())
+) -> list[str]:
+    (folder / "deployment.json").write_bytes(history.consortium.deployment.to_json())
     options = {
-        "rpc-url": rpc_url or history.driver.anvil.rpc_url,
+        "rpc-url": rpc_url or history.consortium.anvil.rpc_url,
         "deployment": folder / "deployment.json",
         "abi-folder": REPOSITORY / "contracts/evm/artifacts",
         "task": history.task,
         "round": number,
         "model": model,
     }
-    command = [sys.executable, SCRIPT, *(f"--{name}={value}" for name, value in options.items() if value)]
-    return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    return [str(SCRIPT), *(f"--{name}={value}" for name, value in options.items() if value)]
+
+
+def run_example(*arguments: Any, **options: Any) -> None:
+    """Run the script in this process, which has imported web3 already."""
+    with patch.object(sys, "argv", build_arguments(*arguments, **options)):
+        runpy.run_path(str(SCRIPT), run_name="__main__")
 
 
 @contextmanager
@@ -63,24 +70,29 @@ def lying_endpoint(rpc_url: str, true_value: int, false_value: int) -> Iterator[
 
 
 @pytest.mark.parametrize("name", ["final", "faulty", "refused"])
-def test_accepts_real_rounds(history: ChainHistory, tmp_path: Path, name: str) -> None:
+def test_accepts_real_rounds(
+    history: ChainHistory, tmp_path: Path, name: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     number = getattr(history, name)
-    view = history.driver.view(history.task, number)
-    model = history.driver.path(view.aggregate_digest) if name == "final" else None
+    view = history.consortium.views.round(history.task, number)
+    model = history.consortium.artifacts.path(view.aggregate_digest) if name == "final" else None
 
-    result = run_example(history, tmp_path, number, model=model)
+    run_example(history, tmp_path, number, model=model)
 
-    assert result.returncode == 0, result.stderr
-    assert f"ok: {sum(vote.revealed for vote in view.votes)} votes" in result.stdout
+    output = capsys.readouterr().out
+    assert f"ok: {sum(vote.revealed for vote in view.votes)} votes" in output
     for proposal in view.proposals:
-        assert f"{proposal.node} is {proposal.standing.name.title()}" in result.stdout
-    assert model is None or view.aggregate_digest in result.stdout
+        assert f"{proposal.node} is {proposal.standing.name.title()}" in output
+    assert model is None or view.aggregate_digest in output
 
 
 def test_rejects_a_voided_model(history: ChainHistory, tmp_path: Path) -> None:
-    model = history.driver.path(history.driver.view(history.task, history.faulty).aggregate_digest)
+    model = history.consortium.artifacts.path(
+        history.consortium.views.round(history.task, history.faulty).aggregate_digest
+    )
 
-    result = run_example(history, tmp_path, history.faulty, model=model)
+    command = [sys.executable, *build_arguments(history, tmp_path, history.faulty, model=model)]
+    result = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
 
     assert result.returncode == 1
     assert re.match("FAILED: .*voided", result.stderr)
@@ -88,33 +100,33 @@ def test_rejects_a_voided_model(history: ChainHistory, tmp_path: Path) -> None:
 
 def test_rejects_a_modified_model(history: ChainHistory, tmp_path: Path) -> None:
     data = bytearray(
-        history.driver.path(history.driver.view(history.task, history.final).aggregate_digest).read_bytes()
+        history.consortium.artifacts.path(
+            history.consortium.views.round(history.task, history.final).aggregate_digest
+        ).read_bytes()
     )
     data[-1] ^= 1
     (tmp_path / "modified").write_bytes(data)
 
-    result = run_example(history, tmp_path, history.final, model=tmp_path / "modified")
-
-    assert result.returncode == 1
-    assert result.stderr.startswith(f"FAILED: {tmp_path / 'modified'}")
+    with pytest.raises(SystemExit, match=re.escape(f"FAILED: {tmp_path / 'modified'}")):
+        run_example(history, tmp_path, history.final, model=tmp_path / "modified")
 
 
 def test_rejects_a_forged_vote(history: ChainHistory, tmp_path: Path) -> None:
-    score = history.driver.view(history.task, history.final).votes[0].scores_micronats[0]
-    with lying_endpoint(history.driver.anvil.rpc_url, score, score + 1) as url:
-        result = run_example(history, tmp_path, history.final, rpc_url=url)
-
-    assert result.returncode == 1
-    assert re.match("FAILED: .*vote.*commitment", result.stderr)
+    score = history.consortium.views.round(history.task, history.final).votes[0].scores_micronats[0]
+    with (
+        lying_endpoint(history.consortium.anvil.rpc_url, score, score + 1) as url,
+        pytest.raises(SystemExit, match=r"FAILED: .*vote.*commitment"),
+    ):
+        run_example(history, tmp_path, history.final, rpc_url=url)
 
 
 def test_rejects_a_forged_tally(history: ChainHistory, tmp_path: Path) -> None:
     # This effect comes from BROKEN votes, so it appears in the tally but in no vote.
-    with lying_endpoint(history.driver.anvil.rpc_url, -8_000_000, 1) as url:
-        result = run_example(history, tmp_path, history.faulty, rpc_url=url)
-
-    assert result.returncode == 1
-    assert re.match("FAILED: .*tally", result.stderr)
+    with (
+        lying_endpoint(history.consortium.anvil.rpc_url, -8_000_000, 1) as url,
+        pytest.raises(SystemExit, match=r"FAILED: .*tally"),
+    ):
+        run_example(history, tmp_path, history.faulty, rpc_url=url)
 
 
 @pytest.mark.parametrize("judges", [1, 2, 3, 4])

@@ -10,8 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.chain.consortium import ChainConsortium
 from tests.chain.hub_on_anvil import Hub, hub_on
-from tests.chain.world import Script, World
+from tests.chain.scripted_nodes import RoundScript
 from tests.support.orchestrator_server import serving
 from tests.support.paths import REPOSITORY
 
@@ -20,8 +21,8 @@ TIMEOUT_S = 120
 
 
 @pytest.fixture
-def hub(make_world: Callable[..., World], tmp_path: Path) -> Iterator[Hub]:
-    with hub_on(make_world(), tmp_path) as hub:
+def hub(make_consortium: Callable[..., ChainConsortium], tmp_path: Path) -> Iterator[Hub]:
+    with hub_on(make_consortium(), tmp_path) as hub:
         yield hub
 
 
@@ -47,22 +48,22 @@ def running_example(hub: Hub, task: int, folder: Path) -> Iterator[subprocess.Po
 
 
 def test_prints_past_and_live_rounds_until_the_task_ends(hub: Hub, tmp_path: Path) -> None:
-    world = hub.world
-    task, other_task = world.create_task(rounds=2), world.create_task(rounds=1)
-    world.play_round(task, Script(attested_score_micronats=-1))
+    consortium = hub.consortium
+    task, other_task = consortium.create_task(rounds=2), consortium.create_task(rounds=1)
+    consortium.play_round(task, RoundScript(objecting=consortium.nodes))
     hub.worker.indexer.run_once()
 
     with running_example(hub, task, tmp_path) as process:
         assert process.stdout is not None
         assert process.stdout.readline().startswith("round 1: rejected")
         assert re.fullmatch("waiting .*round 2\n", process.stdout.readline())
-        world.play_round(other_task)
-        world.play_round(task)
+        consortium.play_round(other_task)
+        consortium.play_round(task)
         hub.worker.indexer.run_once()
         output, errors = process.communicate()
 
     assert process.returncode == 0, errors
-    view = world.views.round(task, 2)
+    view = consortium.views.round(task, 2)
     assert output.splitlines() == [
         *(f"round 2: {phase}" for phase in ("training", "opening", "committing", "revealing", "attesting")),
         f"round 2: final, {len(view.proposers)} of {len(view.proposers)} proposals accepted",

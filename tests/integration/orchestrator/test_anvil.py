@@ -24,8 +24,8 @@ from contracts.protocol.governance_actions import GovernanceActionFile
 from contracts.protocol.terms import Terms
 from deploy.consortium.deployed.ports import reserve_port
 from tests.chain.anvil import Anvil, running_anvil
+from tests.chain.consortium import COUNCIL_KEYS, MEMBERS, THRESHOLD
 from tests.chain.wallets import HOSTILE, deploy_wallet
-from tests.chain.world import COUNCIL_KEYS, MEMBERS, THRESHOLD
 from tests.support.orchestrator_rig import (
     BY_ADDRESS,
     INITIAL_ADAPTER,

@@ -18,9 +18,9 @@ from contracts.aggregation.spec import Mean
 from contracts.digests import sha256_digest
 from contracts.protocol.phase import Phase
 from deploy.hub.superlink_client import RegisteredKey, fetch_superlink_nodes, register_node, unregister_node
-from orchestrator.chain.ports import RequestRound
 from tests.chain.anvil import running_anvil
-from tests.chain.world import INITIAL_ADAPTER, MANIFEST, World
+from tests.chain.consortium import ChainConsortium
+from tests.chain.scripted_nodes import INITIAL_ADAPTER, MANIFEST
 from tests.support.certificates import self_signed
 from tests.support.flower_rig import SUPERLINK, FlowerRig, until
 from tests.support.hub_double import TOKEN_TEXT, HubDouble
@@ -93,7 +93,7 @@ def obey(message, context):
 class Consortium:
     """Two networks' nodes on Flower, a chain and a fake hub."""
 
-    world: World
+    scripted: ChainConsortium
     hub: HubDouble
     rig: FlowerRig
     folder: Path
@@ -122,7 +122,7 @@ class Consortium:
             return self._open_round()
 
     def _open_round(self) -> int:
-        task = self.world.create_task(
+        task = self.scripted.create_task(
             proposers=NODES,
             min_seats=NODES,
             training_s=300,
@@ -130,18 +130,18 @@ class Consortium:
             revealing_s=300,
             attesting_s=300,
         )
-        self.world.send(RequestRound(task))
+        self.scripted.request_round(task)
         self.hub.follow(task)
         return task
 
     def await_phase(self, task: int, phase: Phase) -> None:
-        until(lambda: self.world.phase(task, 1) >= phase, ROUND_TIMEOUT_S, f"phase {phase.label}")
+        until(lambda: self.scripted.phase(task, 1) >= phase, ROUND_TIMEOUT_S, f"phase {phase.label}")
 
 
 @pytest.fixture(scope="module")
 def consortium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consortium]:
     with consortium_in(tmp_path_factory.mktemp("flower")) as consortium:
-        for node in consortium.world.nodes:
+        for node in consortium.scripted.nodes:
             write_node(consortium, node)
             consortium.start_node(node)
         yield consortium
@@ -151,13 +151,13 @@ def consortium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consortium]
 def consortium_in(folder: Path, tls: tuple[Path, Path] | None = None) -> Iterator[Consortium]:
     """Start a chain, a fake hub and a SuperLink, but no nodes yet."""
     with running_anvil(folder / "anvil.log") as anvil:
-        world = World.build(anvil, folder, groups=range(1, NODES + 1))
+        scripted = ChainConsortium.deploy(anvil, folder, groups=range(1, NODES + 1))
         deployment_file = folder / "deployment.json"
-        deployment_file.write_bytes(world.deployment.to_json())
+        deployment_file.write_bytes(scripted.deployment.to_json())
         token_file = folder / "token"
         token_file.touch(mode=0o600)
         token_file.write_text(TOKEN_TEXT)
-        hub = HubDouble(world)
+        hub = HubDouble(scripted)
         with hub.serving() as url:
             environment = {
                 "COLLEGIUM_URL": url,
@@ -167,7 +167,7 @@ def consortium_in(folder: Path, tls: tuple[Path, Path] | None = None) -> Iterato
                 "COLLEGIUM_REGISTERED_NODES_ONLY": str(int(tls is not None)),
             }
             with FlowerRig.running(folder, environment, tls) as rig:
-                yield Consortium(world, hub, rig, folder)
+                yield Consortium(scripted, hub, rig, folder)
 
 
 def write_node(consortium: Consortium, node: str, name: str = "", **settings: object) -> None:
@@ -176,12 +176,12 @@ def write_node(consortium: Consortium, node: str, name: str = "", **settings: ob
     folder.mkdir(parents=True)
     key_file = folder / "node.key"
     key_file.touch(mode=0o600)
-    key_file.write_text(consortium.world.nodes[node].key)
+    key_file.write_text(consortium.scripted.nodes[node].key)
     consortium.configure(name or node)
     config: dict[str, object] = {
         "address": node,
         "key_file": "node.key",
-        "rpc_url": consortium.world.anvil.rpc_url,
+        "rpc_url": consortium.scripted.anvil.rpc_url,
         "deployment_file": str(consortium.folder / "deployment.json"),
         "state_folder": "state",
         "inner_backend": "tests.support.inner_double:InnerDouble",
@@ -205,7 +205,7 @@ def test_a_round_runs_to_its_end(consortium: Consortium) -> None:
     assert len(view.proposals) == NODES
     assert all(vote.revealed for vote in view.votes)
     assert view.aggregate_digest == sha256_digest(expected_aggregate(consortium.hub, task))
-    assert consortium.world.artifact_path(view.aggregate_digest).exists()
+    assert consortium.scripted.artifacts.path(view.aggregate_digest).exists()
     lines = [json.loads(line) for line in (consortium.folder / "journal.jsonl").read_text().splitlines()]
     stages = [line["stage"] for line in lines if line["task"] == task]
     assert {stage: stages.count(stage) for stage in stages}["train"] == NODES
@@ -215,7 +215,7 @@ def expected_aggregate(hub: HubDouble, task: int) -> bytes:
     contributions = []
     for proposal in hub.chain.round(task, 1).proposals:
         digest = proposal.adapter_digest
-        tensors = MANIFEST.decode(hub.world.artifact_path(digest).read_bytes(), digest=digest)
+        tensors = MANIFEST.decode(hub.consortium.artifacts.path(digest).read_bytes(), digest=digest)
         contributions.append(Contribution(proposal.node, digest, tensors))
     return MANIFEST.encode(
         aggregate(Mean(rule="mean"), contributions, parent=MANIFEST.decode(INITIAL_ADAPTER))
@@ -223,7 +223,7 @@ def expected_aggregate(hub: HubDouble, task: int) -> bytes:
 
 
 def test_a_task_whose_job_hangs_blocks_no_other_task(consortium: Consortium) -> None:
-    rig, nodes = consortium.rig, list(consortium.world.nodes)
+    rig, nodes = consortium.rig, list(consortium.scripted.nodes)
     before = {node: len(consortium.jobs(node)) for node in nodes}
 
     def count_trainings() -> list[int]:
@@ -248,15 +248,15 @@ def test_a_task_whose_job_hangs_blocks_no_other_task(consortium: Consortium) -> 
     psutil.Process(psutil.Process(json.loads(jobs[before[nodes[0]]])["pid"]).ppid()).kill()
     until(lambda: count_trainings() == [3, 2], ROUND_TIMEOUT_S, "the killed job's repetition")
     with consortium.hub.alone():
-        consortium.world.send(RequestRound(other))
+        consortium.scripted.request_round(other)
         consortium.hub.follow(other)
     rig.submit(other, 2)
-    until(lambda: consortium.world.phase(other, 2).closed, ROUND_TIMEOUT_S, "the second round")
+    until(lambda: consortium.scripted.phase(other, 2).closed, ROUND_TIMEOUT_S, "the second round")
 
     for number in (1, 2):
         view = consortium.hub.chain.round(other, number)
         assert (view.phase, [vote.revealed for vote in view.votes]) == (Phase.FINAL, [True] * NODES)
-    assert consortium.world.phase(hung, 1) is Phase.TRAINING
+    assert consortium.scripted.phase(hung, 1) is Phase.TRAINING
     for file in hangs:
         file.unlink()
     consortium.await_phase(hung, Phase.FINAL)
@@ -270,7 +270,7 @@ def test_a_node_killed_after_its_commit_opens_the_same_commitment(consortium: Co
     consortium.hub.frozen_in = Phase.COMMITTING
     task = consortium.open_round()
     consortium.rig.submit(task, 1)
-    victim = next(iter(consortium.world.nodes))
+    victim = next(iter(consortium.scripted.nodes))
     until(lambda: has_committed(consortium.hub, task, victim), ROUND_TIMEOUT_S, "the victim's commit")
     jobs_before = consortium.jobs(victim)
 
@@ -309,15 +309,15 @@ def test_seals_lost_by_hub_and_coordinator_are_opened_by_the_nodes(consortium: C
 
 @pytest.mark.fault
 def test_killed_coordinator_is_restarted_and_no_node_trains_twice(consortium: Consortium) -> None:
-    for node in consortium.world.nodes:
+    for node in consortium.scripted.nodes:
         consortium.configure(node, seconds=3.0)
-    jobs_before = {node: consortium.jobs(node).count("train") for node in consortium.world.nodes}
+    jobs_before = {node: consortium.jobs(node).count("train") for node in consortium.scripted.nodes}
     task = consortium.open_round()
     consortium.rig.submit(task, 1)
 
     def training_has_begun() -> bool:
         return any(
-            consortium.jobs(node).count("train") > jobs_before[node] for node in consortium.world.nodes
+            consortium.jobs(node).count("train") > jobs_before[node] for node in consortium.scripted.nodes
         )
 
     until(training_has_begun, ROUND_TIMEOUT_S, "the training")
@@ -329,9 +329,9 @@ def test_killed_coordinator_is_restarted_and_no_node_trains_twice(consortium: Co
     view = consortium.hub.chain.round(task, 1)
     assert view.phase is Phase.FINAL
     trained = {
-        node: consortium.jobs(node).count("train") - jobs_before[node] for node in consortium.world.nodes
+        node: consortium.jobs(node).count("train") - jobs_before[node] for node in consortium.scripted.nodes
     }
-    assert trained == dict.fromkeys(consortium.world.nodes, 1)
+    assert trained == dict.fromkeys(consortium.scripted.nodes, 1)
 
 
 # Another bundle
@@ -372,7 +372,7 @@ def test_foreign_bundle_from_a_hostile_hub_does_not_run_on_a_node(
     hostile = installed_bundle(hostile_app)
     assert log.count("REPLY: obeyed") == 1
     assert log.count(f"REPLY: app bundle {hostile}") == NODES
-    for node in consortium.world.nodes:
+    for node in consortium.scripted.nodes:
         status = read_status(NodeConfig.load(consortium.node_folder(node) / "node.toml"))
         assert status.allowed_bundles == (installed_bundle(),)
         assert [(refused.digest, refused.messages) for refused in status.refused_bundles] == [(hostile, 1)]
@@ -393,7 +393,7 @@ def find_supernode(consortium: Consortium, node: str) -> int:
 
 
 def test_supernode_is_restarted_when_it_exits(consortium: Consortium) -> None:
-    node = next(iter(consortium.world.nodes))
+    node = next(iter(consortium.scripted.nodes))
     connections = consortium.rig.read_log(node).count("SuperNode ID")
     victim = find_supernode(consortium, node)
 
@@ -409,7 +409,7 @@ def test_supernode_is_restarted_when_it_exits(consortium: Consortium) -> None:
 
 
 def test_a_node_that_is_killed_leaves_no_supernode(consortium: Consortium) -> None:
-    node = next(iter(consortium.world.nodes))
+    node = next(iter(consortium.scripted.nodes))
     supernode = find_supernode(consortium, node)
 
     os.kill(consortium.rig.daemons[node].pid, signal.SIGKILL)
@@ -425,7 +425,7 @@ def test_only_the_key_that_a_node_enrolled_is_counted_as_the_node(tmp_path: Path
     tls = self_signed(tmp_path)
     with consortium_in(tmp_path, tls) as consortium:
         rig = consortium.rig
-        node, other = consortium.world.nodes
+        node, other = consortium.scripted.nodes
         register = partial(register_node, rig.client_home)
         keys = {name: make_flower_key(tmp_path / name) for name in ("honest", "thief", "unregistered")}
         assert register(node, keys["honest"])
@@ -467,7 +467,7 @@ def test_only_the_key_that_a_node_enrolled_is_counted_as_the_node(tmp_path: Path
 def test_a_killed_node_reconnects_at_once_but_its_copy_is_refused(tmp_path: Path) -> None:
     tls = self_signed(tmp_path)
     with consortium_in(tmp_path, tls) as consortium:
-        rig, node, key_file = consortium.rig, next(iter(consortium.world.nodes)), tmp_path / "flower.key"
+        rig, node, key_file = consortium.rig, next(iter(consortium.scripted.nodes)), tmp_path / "flower.key"
         assert register_node(rig.client_home, node, make_flower_key(key_file))
         for name in ("original", "copy"):
             write_node(consortium, node, name, hub_ca_file=str(tls[0]), flower_key_file=str(key_file))

@@ -27,7 +27,8 @@ from contracts.protocol.signatures import recover_signer
 from contracts.protocol.views import NodeView
 from deploy.node.cli import app
 from tests.chain.anvil import RICH_KEYS, Anvil, running_anvil
-from tests.chain.world import Script, World, default_adapter
+from tests.chain.consortium import ChainConsortium
+from tests.chain.scripted_nodes import RoundScript, build_adapter
 from tests.support.flower_rig import until
 from tests.support.hub_double import TOKEN_TEXT, HubDouble
 from tests.support.node_settings import set_settings
@@ -53,19 +54,23 @@ def anvil(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Anvil]:
 
 
 @pytest.fixture(scope="module")
-def world(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> World:
+def consortium(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> ChainConsortium:
     """A chain shared by all tests; each test has its own task and node."""
-    return World.build(anvil, tmp_path_factory.mktemp("world"), collateral=700)
+    return ChainConsortium.deploy(
+        anvil, tmp_path_factory.mktemp("consortium"), groups=(1, 2, 3, 4), collateral=700
+    )
 
 
 @pytest.fixture
-def deployment_file(world: World, tmp_path: Path) -> Path:
+def deployment_file(consortium: ChainConsortium, tmp_path: Path) -> Path:
     path = tmp_path / "deployment.json"
-    path.write_bytes(world.deployment.to_json())
+    path.write_bytes(consortium.deployment.to_json())
     return path
 
 
-def init(folder: Path, world: World, deployment_file: Path, address: str | None = None) -> "dict[str, str]":
+def init(
+    folder: Path, consortium: ChainConsortium, deployment_file: Path, address: str | None = None
+) -> "dict[str, str]":
     """Write a node's key and settings. `collegium node init` is tested against the real hub."""
     folder.mkdir()
     address = address or create_key(folder / "node.key").address
@@ -73,7 +78,7 @@ def init(folder: Path, world: World, deployment_file: Path, address: str | None 
     set_settings(
         folder / "node.toml",
         address=address,
-        rpc_url=world.anvil.rpc_url,
+        rpc_url=consortium.anvil.rpc_url,
         hub_url="http://127.0.0.1:9",
         deployment_file=str(deployment_file),
         allowed_bundles=[installed_bundle()],
@@ -85,53 +90,53 @@ def init(folder: Path, world: World, deployment_file: Path, address: str | None 
 # The chain view
 
 
-def test_a_played_round_is_read_with_its_verdicts(world: World) -> None:
-    task = world.create_task(gate=ZERO_ADDRESS)
-    number = world.play_round(task)
-    view = JsonRpcChainView(world.anvil.rpc_url, world.deployment).round(task, number)
+def test_a_played_round_is_read_with_its_verdicts(consortium: ChainConsortium) -> None:
+    task = consortium.create_task(gate=ZERO_ADDRESS)
+    number = consortium.play_round(task)
+    view = JsonRpcChainView(consortium.anvil.rpc_url, consortium.deployment).round(task, number)
 
     assert view.phase == Phase.FINAL
     assert [int(proposal.node, 16) for proposal in view.proposals] == sorted(
         int(node, 16) for node in view.proposers
     )
     assert all(proposal.accepted for proposal in view.proposals)
-    assert {vote.node for vote in view.votes if vote.committed} == set(world.nodes)
+    assert {vote.node for vote in view.votes if vote.committed} == set(consortium.nodes)
 
 
-def test_tasks_and_nodes_are_read(world: World) -> None:
-    chain = JsonRpcChainView(world.anvil.rpc_url, world.deployment)
-    task = world.create_task(gate=ZERO_ADDRESS)
+def test_tasks_and_nodes_are_read(consortium: ChainConsortium) -> None:
+    chain = JsonRpcChainView(consortium.anvil.rpc_url, consortium.deployment)
+    task = consortium.create_task(gate=ZERO_ADDRESS)
 
-    assert set(chain.task(task).approved) == set(world.nodes)
-    for node in world.nodes.values():
+    assert set(chain.task(task).approved) == set(consortium.nodes)
+    for node in consortium.nodes.values():
         facts = chain.node(node.address)
-        assert (facts.signer, facts.group, facts.admitted) == (node.address, node.group, True)
+        assert (facts.signer, facts.group, facts.admitted) == (node.signer, node.group, True)
 
 
-def test_the_policy_of_the_newest_approval_is_read(world: World) -> None:
-    chain = JsonRpcChainView(world.anvil.rpc_url, world.deployment)
-    task, other = world.create_task(gate=ZERO_ADDRESS), world.create_task(gate=ZERO_ADDRESS)
-    node = next(iter(world.nodes.values()))
+def test_the_policy_of_the_newest_approval_is_read(consortium: ChainConsortium) -> None:
+    chain = JsonRpcChainView(consortium.anvil.rpc_url, consortium.deployment)
+    task, other = consortium.create_task(gate=ZERO_ADDRESS), consortium.create_task(gate=ZERO_ADDRESS)
+    node = next(iter(consortium.nodes.values()))
     before = chain.approved_policy_digest(task, node.address)
     digest = "0x" + "ab" * 32
-    world.approve(task, node, policy_digest=digest)
+    consortium.approve(task, node.address, policy_digest=digest)
 
     assert before != digest == chain.approved_policy_digest(task, node.address)
     assert chain.approved_policy_digest(other, node.address) == before
     with pytest.raises(NodeRefusalError, match="no approval"):
-        chain.approved_policy_digest(task, world.deployment.anchors)
+        chain.approved_policy_digest(task, consortium.deployment.anchors)
 
 
-def test_unreachable_chain_is_reported(world: World) -> None:
-    chain = JsonRpcChainView("http://127.0.0.1:9", world.deployment)
+def test_unreachable_chain_is_reported(consortium: ChainConsortium) -> None:
+    chain = JsonRpcChainView("http://127.0.0.1:9", consortium.deployment)
     with pytest.raises(ChainUnavailableError):
         chain.round(1, 1)
 
 
-def test_missing_contract_is_reported(world: World) -> None:
-    elsewhere = world.deployment.model_copy(update={"lens": world.deployment.anchors})
+def test_missing_contract_is_reported(consortium: ChainConsortium) -> None:
+    elsewhere = consortium.deployment.model_copy(update={"lens": consortium.deployment.anchors})
     with pytest.raises(ChainUnavailableError):
-        JsonRpcChainView(world.anvil.rpc_url, elsewhere).round(1, 1)
+        JsonRpcChainView(consortium.anvil.rpc_url, elsewhere).round(1, 1)
 
 
 # node approve
@@ -157,43 +162,43 @@ def approve(config: Path, task: int, url: str, token_file: Path) -> "tuple[int, 
 
 
 def test_an_approval_gets_to_the_chain(
-    world: World, deployment_file: Path, tmp_path: Path, token_file: Path
+    consortium: ChainConsortium, deployment_file: Path, tmp_path: Path, token_file: Path
 ) -> None:
-    node = init(tmp_path / "node", world, deployment_file)["address"]
-    task = world.create_task(gate=ZERO_ADDRESS)
+    node = init(tmp_path / "node", consortium, deployment_file)["address"]
+    task = consortium.create_task(gate=ZERO_ADDRESS)
     config = tmp_path / "node" / "node.toml"
-    with HubDouble(world).serving() as url:
+    with HubDouble(consortium).serving() as url:
         code, output = approve(config, task, url, token_file)
         assert (code, "0x0000" in output) == (3, True), output
 
-        world.admit(node, next(UNUSED_GROUPS))
+        consortium.admit(node, next(UNUSED_GROUPS))
         assert approve(config, task, url, token_file)[0] == 0
-    assert node in world.lens.functions.taskOf(task).call().approved
+    assert node in consortium.views.task(task).approved
 
 
 def test_spec_that_differs_from_the_chain_is_not_approved(
-    world: World, deployment_file: Path, tmp_path: Path, token_file: Path
+    consortium: ChainConsortium, deployment_file: Path, tmp_path: Path, token_file: Path
 ) -> None:
-    node = init(tmp_path / "node", world, deployment_file)["address"]
-    world.admit(node, next(UNUSED_GROUPS))
-    task = world.create_task(gate=ZERO_ADDRESS)
-    spec_digest = "0x" + world.lens.functions.taskOf(task).call().terms.specDigest.hex()
-    world.artifact_path(spec_digest).write_bytes(b'{"schema": "another"}')
+    node = init(tmp_path / "node", consortium, deployment_file)["address"]
+    consortium.admit(node, next(UNUSED_GROUPS))
+    task = consortium.create_task(gate=ZERO_ADDRESS)
+    spec_digest = consortium.views.task(task).terms.spec_digest
+    consortium.artifacts.path(spec_digest).write_bytes(b'{"schema": "another"}')
 
-    with HubDouble(world).serving() as url:
+    with HubDouble(consortium).serving() as url:
         code, output = approve(tmp_path / "node" / "node.toml", task, url, token_file)
 
     assert code == 3
     assert "does not match" in output
-    assert node not in world.lens.functions.taskOf(task).call().approved
+    assert node not in consortium.views.task(task).approved
 
 
 def test_a_task_that_was_never_created_is_not_approved(
-    world: World, deployment_file: Path, tmp_path: Path, token_file: Path
+    consortium: ChainConsortium, deployment_file: Path, tmp_path: Path, token_file: Path
 ) -> None:
-    node = init(tmp_path / "node", world, deployment_file)["address"]
-    world.admit(node, next(UNUSED_GROUPS))
-    with HubDouble(world).serving() as url:
+    node = init(tmp_path / "node", consortium, deployment_file)["address"]
+    consortium.admit(node, next(UNUSED_GROUPS))
+    with HubDouble(consortium).serving() as url:
         code, output = approve(tmp_path / "node" / "node.toml", 99, url, token_file)
     assert (code, "no task 99" in output) == (3, True), output
 
@@ -204,14 +209,16 @@ def test_a_task_that_was_never_created_is_not_approved(
 class Operator:
     """Runs CLI commands as the operator of an admitted node."""
 
-    def __init__(self, world: World, folder: Path, deployment_file: Path, token_file: Path) -> None:
-        self.world = world
+    def __init__(
+        self, consortium: ChainConsortium, folder: Path, deployment_file: Path, token_file: Path
+    ) -> None:
+        self.consortium = consortium
         self.folder = folder
         self.config = folder / "node.toml"
         self.token_file = token_file
         self.url = ""
-        self.node = init(folder, world, deployment_file)["address"]
-        world.admit(self.node, 1)
+        self.node = init(folder, consortium, deployment_file)["address"]
+        consortium.admit(self.node, 1)
 
     def run(self, command: str, *more: str, typed: str = "yes\n") -> "tuple[int, str]":
         """Run a command and return its exit code and output."""
@@ -227,37 +234,39 @@ class Operator:
         return result.exit_code, result.output
 
     def facts(self) -> NodeView:
-        return JsonRpcChainView(self.world.anvil.rpc_url, self.world.deployment).node(self.node)
+        return JsonRpcChainView(self.consortium.anvil.rpc_url, self.consortium.deployment).node(self.node)
 
 
 @pytest.fixture
-def operator(world: World, deployment_file: Path, tmp_path: Path, token_file: Path) -> Iterator[Operator]:
-    operator = Operator(world, tmp_path / "node", deployment_file, token_file)
-    with HubDouble(world).serving() as url:
+def operator(
+    consortium: ChainConsortium, deployment_file: Path, tmp_path: Path, token_file: Path
+) -> Iterator[Operator]:
+    operator = Operator(consortium, tmp_path / "node", deployment_file, token_file)
+    with HubDouble(consortium).serving() as url:
         operator.url = url
         yield operator
 
 
 def test_approval_is_revoked(operator: Operator) -> None:
-    world, task = operator.world, operator.world.create_task(gate=ZERO_ADDRESS)
+    consortium, task = operator.consortium, operator.consortium.create_task(gate=ZERO_ADDRESS)
     assert operator.run("revoke", "--task", str(task))[0] == 3, "nothing to take back yet"
     assert operator.run("approve", "--task", str(task))[0] == 0
     assert operator.run("revoke", "--task", str(task))[0] == 0
-    assert operator.node not in world.lens.functions.taskOf(task).call().approved
+    assert operator.node not in consortium.views.task(task).approved
 
 
 def test_node_leaves_all_tasks_but_not_during_a_round(operator: Operator) -> None:
-    world = operator.world
-    chain = JsonRpcChainView(world.anvil.rpc_url, world.deployment)
-    tasks = [world.create_task(gate=ZERO_ADDRESS) for _ in range(2)]
+    consortium = operator.consortium
+    chain = JsonRpcChainView(consortium.anvil.rpc_url, consortium.deployment)
+    tasks = [consortium.create_task(gate=ZERO_ADDRESS) for _ in range(2)]
     for task in tasks:
         assert operator.run("approve", "--task", str(task))[0] == 0
     assert operator.run("revoke", "--all")[0] == 0
     assert not any(operator.node in chain.task(task).approved for task in tasks)
 
-    seated = chain.round(tasks[0], world.open_round(tasks[0])).proposers[0]
+    seated = chain.round(tasks[0], consortium.open_round(tasks[0])).proposers[0]
     set_settings(operator.config, address=seated)
-    write_private(operator.folder / "node.key", world.nodes[seated].key)
+    write_private(operator.folder / "node.key", consortium.nodes[seated].key)
     code, output = operator.run("revoke", "--all")
     assert (code, "revoke --task" in output) == (3, True), output
     assert all(seated in chain.task(task).approved for task in tasks)
@@ -266,32 +275,33 @@ def test_node_leaves_all_tasks_but_not_during_a_round(operator: Operator) -> Non
 def test_fetch_downloads_the_adapter_recorded_on_chain(
     operator: Operator, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    world, out = operator.world, tmp_path / "at home"
-    task = world.create_task(gate=ZERO_ADDRESS)
+    consortium, out = operator.consortium, tmp_path / "at home"
+    task = consortium.create_task(gate=ZERO_ADDRESS)
     # The fake hub has no sign-in.
     monkeypatch.setattr("tier_global.node.hub_link.request_token", lambda *_: TOKEN_TEXT)
     config = set_settings(operator.config, hub_url=operator.url)
     fetch = ["fetch", "--config", str(config), "--task", str(task), "--out", str(out)]
     assert "is final yet" in run.invoke(app, fetch).stderr
-    world.play_round(task)
+    consortium.play_round(task)
 
     assert run.invoke(app, fetch).exit_code == 0
-    facts = JsonRpcChainView(world.anvil.rpc_url, world.deployment).task(task)
+    facts = JsonRpcChainView(consortium.anvil.rpc_url, consortium.deployment).task(task)
     assert sha256_digest((out / "task.json").read_bytes()) == facts.terms.spec_digest
     assert sha256_digest((out / "adapter.safetensors").read_bytes()) == facts.parent_digest
-    world.artifact_path(facts.parent_digest).write_bytes(b"another adapter")
+    consortium.artifacts.path(facts.parent_digest).write_bytes(b"another adapter")
     assert "does not match" in run.invoke(app, fetch).stderr
 
 
 def test_fetch_refuses_a_forged_model_and_status_says_why(
     operator: Operator, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    world, out = operator.world, tmp_path / "model"
-    task = world.create_task(gate=ZERO_ADDRESS)
+    consortium, out = operator.consortium, tmp_path / "model"
+    task = consortium.create_task(gate=ZERO_ADDRESS)
     monkeypatch.setattr("tier_global.node.hub_link.request_token", lambda *_: TOKEN_TEXT)
     options = ["--config", str(set_settings(operator.config, hub_url=operator.url)), "--json"]
-    world.play_round(
-        task, Script(attested=dict.fromkeys(world.nodes, world.store(default_adapter(ZERO_ADDRESS, 1))))
+    consortium.play_round(
+        task,
+        RoundScript(attested=dict.fromkeys(consortium.nodes, consortium.artifacts.store(build_adapter(1)))),
     )
 
     fetched = run.invoke(app, ["fetch", *options, "--task", str(task), "--out", str(out)])
@@ -305,7 +315,7 @@ def test_fetch_refuses_a_forged_model_and_status_says_why(
 def test_message_dropped_by_the_hub_is_not_reported_as_success(
     operator: Operator, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    task = str(operator.world.create_task(gate=ZERO_ADDRESS))
+    task = str(operator.consortium.create_task(gate=ZERO_ADDRESS))
     assert operator.run("approve", "--task", task)[0] == 0
     monkeypatch.setattr(HttpHub, "submit", lambda *_: sys.stderr.write("DROPPED"))
     monkeypatch.setattr("tier_global.daemon.membership.CONFIRMATION_TIMEOUT_S", 0.0, raising=False)
@@ -320,12 +330,12 @@ def test_message_dropped_by_the_hub_is_not_reported_as_success(
 
 
 def test_a_node_approves_revokes_and_rotates_without_the_hub(
-    world: World, deployment_file: Path, tmp_path: Path, token_file: Path
+    consortium: ChainConsortium, deployment_file: Path, tmp_path: Path, token_file: Path
 ) -> None:
-    operator = Operator(world, tmp_path / "node", deployment_file, token_file)
-    chain = JsonRpcChainView(world.anvil.rpc_url, world.deployment)
-    task = world.create_task(gate=ZERO_ADDRESS)
-    spec_file = world.artifact_path(chain.task(task).terms.spec_digest)
+    operator = Operator(consortium, tmp_path / "node", deployment_file, token_file)
+    chain = JsonRpcChainView(consortium.anvil.rpc_url, consortium.deployment)
+    task = consortium.create_task(gate=ZERO_ADDRESS)
+    spec_file = consortium.artifacts.path(chain.task(task).terms.spec_digest)
     write_private(tmp_path / "payer", RICH_KEYS[0])
     paid = ("--payer-key-file", tmp_path / "payer")
 
@@ -349,9 +359,9 @@ def test_a_node_approves_revokes_and_rotates_without_the_hub(
 
 
 def test_dismissed_owner_transfers_its_group_without_the_hub(
-    world: World, deployment_file: Path, tmp_path: Path
+    consortium: ChainConsortium, deployment_file: Path, tmp_path: Path
 ) -> None:
-    owner = init(tmp_path / "node", world, deployment_file)["address"]
+    owner = init(tmp_path / "node", consortium, deployment_file)["address"]
     successor, payee = (create_key(tmp_path / name).address for name in ("successor", "payee"))
     write_private(tmp_path / "payer", RICH_KEYS[0])
 
@@ -363,27 +373,27 @@ def test_dismissed_owner_transfers_its_group_without_the_hub(
         return json.loads(result.stdout).get("data")
 
     group(3)
-    world.admit(owner, 77)
+    consortium.admit(owner, 77)
     group(3, "--payee", "0x5aAeb6053F3E94C9b9A09f33669435E7Ef1BeAee")  # a wrong checksum
     assert group(0, "--payee", payee)["payee"] == payee
-    world.execute_action(Dismiss(node=owner))
+    consortium.execute_action(Dismiss(node=owner))
     assert group(0) == {"group": 77, "owner": owner, "payee": payee, "is_pay_held": True}
 
     group(3, "--transfer", successor)
     group(0, "--consent", successor)
-    world.admit(successor, 77)
+    consortium.admit(successor, 77)
     after = group(0, "--transfer", successor)
     assert after == {"group": 77, "owner": successor, "payee": successor, "is_pay_held": False}
     group(3, "--payee", payee)
 
 
 def test_terms_are_shown_and_nothing_is_signed_without_confirmation(operator: Operator) -> None:
-    world, task = operator.world, operator.world.create_task(pool=12_345, rounds=7)
+    consortium, task = operator.consortium, operator.consortium.create_task(pool=12_345, rounds=7)
 
     code, output = operator.run("approve", "--task", str(task), typed="")
 
     assert (code, "--yes" in output) == (3, True), output
-    sister = next(iter(world.nodes))
+    sister = next(iter(consortium.nodes))
     for fragment in (
         "for 7 rounds",
         "\n10. ",
@@ -393,15 +403,17 @@ def test_terms_are_shown_and_nothing_is_signed_without_confirmation(operator: Op
         f"group belongs to {sister}",
     ):
         assert fragment in output
-    assert operator.node not in world.lens.functions.taskOf(task).call().approved
+    assert operator.node not in consortium.views.task(task).approved
 
 
 @pytest.mark.parametrize("treasury", [None, "0x" + "77" * 20])
 def test_a_gate_that_is_not_the_treasury_is_refused(
     operator: Operator, deployment_file: Path, treasury: str | None
 ) -> None:
-    task = operator.world.create_task()
-    deployment_file.write_bytes(operator.world.deployment.model_copy(update={"treasury": treasury}).to_json())
+    task = operator.consortium.create_task()
+    deployment_file.write_bytes(
+        operator.consortium.deployment.model_copy(update={"treasury": treasury}).to_json()
+    )
     code, output = operator.run("approve", "--task", str(task), "--yes")
     assert (code, "not the treasury" in output) == (3, True), output
 
@@ -416,7 +428,7 @@ def test_a_key_is_rotated_and_the_owner_keeps_its_own(operator: Operator) -> Non
     assert new_key_file.read_text().strip() not in output
 
     # The new key signs, and the old one cannot. The account's own key can still rotate.
-    task = str(operator.world.create_task(gate=ZERO_ADDRESS))
+    task = str(operator.consortium.create_task(gate=ZERO_ADDRESS))
     assert operator.run("approve", "--task", task)[0] == 0
     set_settings(operator.config, key_file="node.key")
     code, output = operator.run("approve", "--task", task)
@@ -430,14 +442,14 @@ def test_a_key_is_rotated_and_the_owner_keeps_its_own(operator: Operator) -> Non
 
 
 def test_a_wrong_token_is_refused(
-    world: World, deployment_file: Path, tmp_path: Path, token_file: Path
+    consortium: ChainConsortium, deployment_file: Path, tmp_path: Path, token_file: Path
 ) -> None:
-    node = init(tmp_path / "node", world, deployment_file)["address"]
-    world.admit(node, next(UNUSED_GROUPS))
-    task = world.create_task(gate=ZERO_ADDRESS)
+    node = init(tmp_path / "node", consortium, deployment_file)["address"]
+    consortium.admit(node, next(UNUSED_GROUPS))
+    task = consortium.create_task(gate=ZERO_ADDRESS)
     token_file.write_text("another")
 
-    with HubDouble(world).serving() as url:
+    with HubDouble(consortium).serving() as url:
         code, output = approve(tmp_path / "node" / "node.toml", task, url, token_file)
 
     assert code == 3
@@ -448,23 +460,23 @@ def test_a_wrong_token_is_refused(
 
 
 def test_node_submits_every_round_message_without_the_hub(
-    world: World, deployment_file: Path, tmp_path: Path
+    consortium: ChainConsortium, deployment_file: Path, tmp_path: Path
 ) -> None:
     chain, task = (
-        JsonRpcChainView(world.anvil.rpc_url, world.deployment),
-        world.create_task(gate=ZERO_ADDRESS),
+        JsonRpcChainView(consortium.anvil.rpc_url, consortium.deployment),
+        consortium.create_task(gate=ZERO_ADDRESS),
     )
-    node = chain.round(task, world.open_round(task)).proposers[0]
-    init(tmp_path / "node", world, deployment_file, node)
+    node = chain.round(task, consortium.open_round(task)).proposers[0]
+    init(tmp_path / "node", consortium, deployment_file, node)
     config, key_file, rich = (
         tmp_path / "node" / "node.toml",
         tmp_path / "node" / "node.key",
         tmp_path / "payer",
     )
-    write_private(key_file, world.nodes[node].key)
+    write_private(key_file, consortium.nodes[node].key)
     write_private(rich, RICH_KEYS[0])
-    own = frozenset({node})
-    others = Script(silent_proposers=own, unopened=own, silent_voters=own, silent_attesters=own)
+    own = [node]
+    others = RoundScript(silent_proposers=own, unopened=own, silent_voters=own, silent_attesters=own)
 
     def header() -> dict[str, Any]:
         return {"node": node, "task": task, "round": 1, "context": chain.round(task, 1).context}
@@ -477,27 +489,28 @@ def test_node_submits_every_round_message_without_the_hub(
         options = ("--config", str(config), "--task", str(task), "--payer-key-file", str(payer))
         return run.invoke(app, ["submit", *options], catch_exceptions=False).output
 
-    def play(*steps: Any) -> None:
-        for step in steps:
+    def play(*phases: Phase) -> None:
+        for phase in phases:
+            assert consortium.phase(task, 1) is phase
             assert "transaction 0x" in submit()
             assert "on chain already" in submit()
-            step(task, 1, others)
-            assert world.reader.is_due(task), "every message has arrived"
-            world.close_phase(task)
+            consortium.submit_phase(task, others)
+            assert consortium.reader.is_due(task), "every message has arrived"
+            consortium.close_phase(task)
 
     assert "phase training" in submit()
-    digest = world.store(default_adapter(node, 1))
+    digest = consortium.artifacts.store(build_adapter(1))
     opening = Opening(**header(), adapter_digest=digest, report_digest=digest)
     keep(StoredProposal(opening=opening, report="", seconds={}))
     assert "wei for gas" in submit(payer=key_file)
-    play(world.propose_all, world.open_all)
-    (reveal,) = (each for each in world.reveals(task, 1, Script()) if each.node == node)
+    play(Phase.TRAINING, Phase.OPENING)
+    reveal = consortium.script_round(task, 1).build_reveal(node)
     keep(StoredVote(commit=reveal.commit(), reveal=reveal, losses_nats={}, seconds={}))
-    play(world.commit_all, world.reveal_all)
-    digest = world.store(world.aggregate_of_accepted(task, 1))
+    play(Phase.COMMITTING, Phase.REVEALING)
+    digest = consortium.artifacts.store(consortium.script_round(task, 1).compute_aggregate())
     attestation = Attestation(**header(), aggregate_digest=digest, score_micronats=1)
     keep(StoredAttestation(attestation=attestation, seconds={}))
-    play(world.attest_all)
+    play(Phase.ATTESTING)
 
     assert chain.round(task, 1).phase is Phase.FINAL
     assert "no round" in submit()
@@ -506,12 +519,14 @@ def test_node_submits_every_round_message_without_the_hub(
 # node status and start
 
 
-def test_status_shows_the_on_chain_state(world: World, deployment_file: Path, tmp_path: Path) -> None:
-    node = init(tmp_path / "node", world, deployment_file)["address"]
+def test_status_shows_the_on_chain_state(
+    consortium: ChainConsortium, deployment_file: Path, tmp_path: Path
+) -> None:
+    node = init(tmp_path / "node", consortium, deployment_file)["address"]
     config = str(tmp_path / "node" / "node.toml")
 
     before = json.loads(run.invoke(app, ["status", "--json", "--config", config]).stdout)["data"]
-    world.admit(node, 9)
+    consortium.admit(node, 9)
     with open_node_database(NodeConfig.load(Path(config))) as record:
         record.record_failure(
             1, 2, Stage.TRAIN, "policy_refused", "hospital-1 does not allow more than 4 steps"
@@ -528,9 +543,9 @@ def test_status_shows_the_on_chain_state(world: World, deployment_file: Path, tm
 
 
 def test_start_refuses_a_key_that_others_can_read(
-    world: World, deployment_file: Path, tmp_path: Path
+    consortium: ChainConsortium, deployment_file: Path, tmp_path: Path
 ) -> None:
-    init(tmp_path / "node", world, deployment_file)
+    init(tmp_path / "node", consortium, deployment_file)
     (tmp_path / "node" / "node.key").chmod(0o644)
 
     result = run.invoke(app, ["start", "--config", str(tmp_path / "node" / "node.toml")])
@@ -539,8 +554,10 @@ def test_start_refuses_a_key_that_others_can_read(
     assert "chmod 600" in result.stderr
 
 
-def test_start_refuses_a_port_that_is_taken(world: World, deployment_file: Path, tmp_path: Path) -> None:
-    init(tmp_path / "node", world, deployment_file)
+def test_start_refuses_a_port_that_is_taken(
+    consortium: ChainConsortium, deployment_file: Path, tmp_path: Path
+) -> None:
+    init(tmp_path / "node", consortium, deployment_file)
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = other.getsockname()[1]
         config = set_settings(tmp_path / "node" / "node.toml", supernode_port=port)
@@ -554,15 +571,15 @@ def test_start_refuses_a_port_that_is_taken(world: World, deployment_file: Path,
 
 
 def test_restarted_signer_repeats_signatures_but_signs_no_conflicting_message(
-    world: World, deployment_file: Path, tmp_path: Path
+    consortium: ChainConsortium, deployment_file: Path, tmp_path: Path
 ) -> None:
-    task = world.create_task(training_s=3600)
-    number = world.open_round(task)
-    facts = JsonRpcChainView(world.anvil.rpc_url, world.deployment).round(task, number)
+    task = consortium.create_task(training_s=3600)
+    number = consortium.open_round(task)
+    facts = JsonRpcChainView(consortium.anvil.rpc_url, consortium.deployment).round(task, number)
     node = facts.proposers[0]
-    init(tmp_path / "node", world, deployment_file)
+    init(tmp_path / "node", consortium, deployment_file)
     config = tmp_path / "node" / "node.toml"
-    (tmp_path / "node" / "node.key").write_text(world.nodes[node].key)
+    (tmp_path / "node" / "node.key").write_text(consortium.nodes[node].key)
     path = tmp_path / "signer" / "socket"
     set_settings(config, address=node, signer_socket="../signer/socket")
     fields = {
@@ -577,7 +594,8 @@ def test_restarted_signer_repeats_signatures_but_signs_no_conflicting_message(
 
     with running_signer(config, path) as signer:
         signature = client.sign(proposal)
-        assert recover_signer(proposal.digest(world.deployment.rounds_domain), signature) == node
+        digest = proposal.digest(consortium.deployment.rounds_domain)
+        assert recover_signer(digest, signature) == consortium.nodes[node].signer
         os.kill(signer.pid, signal.SIGKILL)
         signer.wait()
     with pytest.raises(NodeRefusalError, match="no usable response"):

@@ -53,7 +53,7 @@ from orchestrator.chain.ports import (
 )
 from orchestrator.chain.reader import RpcChainReader
 from tests.chain.anvil import RICH_KEYS, Anvil, running_anvil
-from tests.chain.world import write_key
+from tests.chain.consortium import write_key
 from tests.support.chain_double import MEMBERS, ChainDouble, LaneDouble
 from tests.support.lanes import sign_call
 from tests.support.orchestrator_rig import COUNCIL_KEYS, DEPLOYMENT, NETWORKS, THRESHOLD, task_terms

@@ -18,10 +18,10 @@ from orchestrator.identity.node_sign_in import NodeSignInService
 from orchestrator.web import authorization
 from orchestrator.web.access.api_limits import Throttle
 from orchestrator.web.access.concurrency_limiter import MAX_PER_ADDRESS
-from tests.chain.world import wait_until
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import NETWORKS
 from tests.support.orchestrator_server import serving
+from tests.support.waiting import until
 
 DEADLINE_S = 60.0
 MAX_CONNECTIONS = 12
@@ -283,4 +283,4 @@ def test_invalid_token_is_audited_even_if_the_client_disconnects(
         with socket.create_connection(("127.0.0.1", int(url.rpartition(":")[2]))) as connection:
             connection.sendall(HEAD + b"Authorization: Bearer wrong\r\n\r\n")
             assert refused.wait(DEADLINE_S)
-        wait_until(lambda: rows() > before, "the refusal is recorded")
+        until(lambda: rows() > before)

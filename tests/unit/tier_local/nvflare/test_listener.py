@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 from nvflare.fuel.f3.comm_error import CommError
 
-from tests.chain.world import wait_until
 from tests.support.certificates import self_signed
+from tests.support.waiting import until
 from tier_local.nvflare import listener
 
 TIMEOUT_S = 30.0
@@ -102,7 +102,7 @@ def test_hospital_that_stops_reading_blocks_nobody(
     # Unread bytes no longer count once the connection is closed.
     reader, to_reader = port.both_ends()
     with reader:
-        wait_until(lambda: not to_reader._queued_bytes.total(), "nothing waits")
+        until(lambda: not to_reader._queued_bytes.total())
         to_reader.send_frame(frame)
         assert reader.makefile("rb").read(len(frame)) == frame
 
