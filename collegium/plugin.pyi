@@ -22,4 +22,4 @@ from tier_local.learning.models.tokenizer import load_tokenizer as load_tokenize
 from tier_local.learning.plugins.context import TrainerError as TrainerError
 from tier_local.learning.plugins.context import TrainingContext as TrainingContext
 from tier_local.learning.training.adapters import attach as attach
-from tier_local.learning.training.adapters.attached import AttachedAdapter as AttachedAdapter
+from tier_local.learning.training.attached_adapter import AttachedAdapter as AttachedAdapter

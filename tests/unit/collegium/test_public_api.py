@@ -35,6 +35,12 @@ def test_every_export_resolves_and_is_in_the_reference(module: ModuleType) -> No
     assert exported <= set(dir(module))
 
 
+@pytest.mark.slow
+def test_a_kinds_sandbox_starts_without_transformers() -> None:
+    code = "import tier_local.learning.kinds.sandboxed.server; from collegium.plugin import ScriptImages"
+    assert loaded_packages(code).isdisjoint({"peft", "transformers"})
+
+
 @pytest.mark.parametrize("name", WITHOUT_EXTRAS)
 def test_export_documents_an_example(name: str) -> None:
     assert "Example:" in (inspect.getdoc(getattr(collegium, name)) or "")

@@ -47,7 +47,7 @@ from tier_local.learning.kinds.module import (
 from tier_local.learning.models.auto_class import load_config
 from tier_local.learning.models.model_files import copy_companion_files
 from tier_local.learning.models.model_size import get_context_length
-from tier_local.learning.training.adapters import AttachedAdapter
+from tier_local.learning.training.attached_adapter import AttachedAdapter
 from tier_local.learning.training.task_model import Scores
 
 _TEXT_COLUMNS = ("text", "sentence", "sequence", "note_text")

@@ -1,5 +1,7 @@
 """The kind `image-classification`: a small convolutional network, or a pretrained model such as ResNet.
 
+Transformers is imported late, because every script's sandbox imports this module, and few need that.
+
 Shapes: B images, C channels, H height, W width.
 """
 
@@ -14,7 +16,6 @@ from typing import Annotated, Literal
 
 import numpy as np
 import torch
-import transformers
 from numpy.typing import NDArray
 from PIL import Image
 from pydantic import Field
@@ -24,12 +25,6 @@ from collegium.common.system.files import atomic_write
 from contracts.task.adapter import Adapter
 from contracts.task.data import ModuleData
 from tier_local.common.errors import InvalidInputError
-from tier_local.extras.kinds.pretrained import (
-    attach_to_encoder,
-    load_encoder,
-    load_exported_encoder,
-    save_encoder,
-)
 from tier_local.learning.data.disclosure import MIN_PATIENTS, find_shared_maximum
 from tier_local.learning.data.image_scale import apply_scale, parse_scale
 from tier_local.learning.data.pixels import IntensityWindow, Pixels, PixelScale
@@ -41,7 +36,7 @@ from tier_local.learning.kinds.layers import PROBABILITIES, Mlp, save_onnx
 from tier_local.learning.kinds.module import ArrayExample, Classifier, DraftDefaults, Fields
 from tier_local.learning.models.auto_class import load_config
 from tier_local.learning.models.model_files import IMAGE_PROCESSOR_FILE
-from tier_local.learning.training.adapters import AttachedAdapter
+from tier_local.learning.training.attached_adapter import AttachedAdapter
 
 _AUTO_CLASS = "AutoModelForImageClassification"
 _CALL = """processor = transformers.ViTImageProcessorPil.from_pretrained(".")
@@ -142,6 +137,8 @@ class ImageClassification(Classifier[ImageOptions]):
     def build_model(self) -> nn.Module:
         """Return the base model with a new head, or else three convolutional blocks and a linear layer."""
         if self.model_folder is not None:
+            from tier_local.extras.kinds.pretrained import load_encoder
+
             return load_encoder(self.model_folder, _AUTO_CLASS, self.labels)
         model = nn.Sequential(_AddStandardizedChannels())
         for before, after in pairwise((2 * self.options.channels, 16, 32, 64)):
@@ -162,6 +159,8 @@ class ImageClassification(Classifier[ImageOptions]):
         """Train all weights, or a vision transformer's LoRA matrices and head."""
         if self.model_folder is None:
             return super().attach(model, adapter)
+        from tier_local.extras.kinds.pretrained import attach_to_encoder
+
         return attach_to_encoder(model, adapter, self.data.kind)
 
     def list_bins(self) -> Mapping[str, Sequence[str]]:
@@ -188,6 +187,8 @@ class ImageClassification(Classifier[ImageOptions]):
             "image_std": self._std,
         }
         atomic_write(folder / IMAGE_PROCESSOR_FILE, json.dumps(processor, indent=2).encode())
+        from tier_local.extras.kinds.pretrained import save_encoder
+
         return save_encoder(model, _AUTO_CLASS, _CALL, options, folder)
 
     def describe_preprocessing(self) -> str:
@@ -209,10 +210,14 @@ class ImageClassification(Classifier[ImageOptions]):
         """Compare a pretrained model's processor with the trainer's preprocessing, and load the model."""
         if self.model_folder is None:
             return super().load_export(options, folder)
+        from transformers import ViTImageProcessorPil
+
+        from tier_local.extras.kinds.pretrained import load_exported_encoder
+
         pixels = np.random.RandomState(0).randint(256, size=(20, 30, self.options.channels), dtype=np.uint8)
         stored = Pixels(pixels.squeeze(), self._scale).encode()
         expected_CHW, _ = self.parse({self.data.inputs[0]: stored, self.data.target: self.labels[0]})
-        processor = transformers.ViTImageProcessorPil.from_pretrained(folder, local_files_only=True)
+        processor = ViTImageProcessorPil.from_pretrained(folder, local_files_only=True)
         (found_CHW,) = processor(Image.fromarray(pixels.squeeze()), return_tensors="pt").pixel_values
         if not found_CHW.allclose(self._normalize(torch.from_numpy(expected_CHW).float()), atol=1e-4):
             raise ExportMismatchError(folder, "its preprocessing")

@@ -17,8 +17,8 @@ from tier_local.learning.kinds.base import ExportOptions
 from tier_local.learning.kinds.model_card import format_transformers_usage
 from tier_local.learning.models.auto_class import is_encoder, load_config
 from tier_local.learning.models.language_model import disable_dropout, load_checkpoint
-from tier_local.learning.training.adapters import AttachedAdapter, ignore_peft_warnings, lora
-from tier_local.learning.training.adapters.module_weights import ModuleWeights
+from tier_local.learning.training.adapters import ignore_peft_warnings, lora
+from tier_local.learning.training.attached_adapter import AttachedAdapter, ModuleWeights
 
 _POOLER = "pooler"
 """Counts as part of the head, because checkpoints of masked language models lack it."""

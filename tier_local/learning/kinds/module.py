@@ -54,8 +54,7 @@ from tier_local.learning.kinds.metrics import compute_classification_metrics, de
 from tier_local.learning.kinds.model_card import write_model_card
 from tier_local.learning.kinds.sample import Sample, parse_data
 from tier_local.learning.models.model_files import WEIGHTS_FILE, copy_licences
-from tier_local.learning.training.adapters import AttachedAdapter
-from tier_local.learning.training.adapters.module_weights import ModuleWeights
+from tier_local.learning.training.attached_adapter import AttachedAdapter, ModuleWeights
 from tier_local.learning.training.label_offsets import adjust_logits, compute_offsets, with_offsets
 from tier_local.learning.training.scoring import MAX_LOSS_NATS
 from tier_local.learning.training.task_model import LOSS, ProgressCallback, Scores, TaskModel

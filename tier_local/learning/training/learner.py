@@ -34,7 +34,7 @@ from tier_local.common.devices import (
     select_device,
 )
 from tier_local.learning.training import dp_sgd
-from tier_local.learning.training.adapters.attached import to_numpy
+from tier_local.learning.training.attached_adapter import to_numpy
 from tier_local.learning.training.error_boundary import ErrorBoundary
 from tier_local.learning.training.label_offsets import compute_offsets, with_offsets
 from tier_local.learning.training.loss_scaling import LossScaler

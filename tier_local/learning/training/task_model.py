@@ -23,7 +23,7 @@ from tier_local.learning.training.token_budget import TokenBudget
 if TYPE_CHECKING:
     import torch
 
-    from tier_local.learning.training.adapters import AttachedAdapter
+    from tier_local.learning.training.attached_adapter import AttachedAdapter
 
 Scores = Mapping[str, float]
 """A model's results for one example, by name."""

@@ -42,7 +42,8 @@ from tier_local.learning.kinds.language.encoding import (
 from tier_local.learning.kinds.language.objectives import TargetPositions, build_objective
 from tier_local.learning.models.blocks import get_blocks
 from tier_local.learning.models.language_model import LanguageModel, load_model
-from tier_local.learning.training.adapters import AttachedAdapter, attach
+from tier_local.learning.training.adapters import attach
+from tier_local.learning.training.attached_adapter import AttachedAdapter
 from tier_local.learning.training.label_offsets import adjust_logits
 from tier_local.learning.training.task_model import ProgressCallback, TaskModel, average_windows
 from tier_local.learning.training.token_budget import (

@@ -20,7 +20,7 @@ from tier_local.common.files import read_user_text
 from tier_local.learning.data.records import Message, Record, read_records
 from tier_local.learning.kinds.language.encoding import Example
 from tier_local.learning.kinds.language.model import CausalLmModel
-from tier_local.learning.training.adapters.attached import to_numpy
+from tier_local.learning.training.attached_adapter import to_numpy
 
 _MAX_FILE_BYTES = 16 << 20
 _MAX_POSITIONS = 2048

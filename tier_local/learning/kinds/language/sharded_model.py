@@ -15,7 +15,7 @@ from tier_local.learning.kinds.language.encoding import Example
 from tier_local.learning.kinds.language.model import CausalLmModel
 from tier_local.learning.models.blocks import get_blocks
 from tier_local.learning.models.language_model import get_decoder
-from tier_local.learning.training.adapters import AttachedAdapter
+from tier_local.learning.training.attached_adapter import AttachedAdapter
 from tier_local.learning.training.task_model import ShardedModel
 
 

@@ -38,7 +38,7 @@ from tier_local.learning.kinds.module import (
 from tier_local.learning.kinds.sample import parse_data
 from tier_local.learning.kinds.sandboxed.channel import KindChannel
 from tier_local.learning.plugins.store import Plugin
-from tier_local.learning.training.adapters import AttachedAdapter
+from tier_local.learning.training.attached_adapter import AttachedAdapter
 from tier_local.learning.training.task_model import Scores
 from tier_local.learning.training.token_budget import TokenBudget
 

@@ -30,7 +30,7 @@ from tier_local.learning.kinds.base import ExportOptions
 from tier_local.learning.kinds.module import ArrayExample, Drafter, ModuleKind, ModuleModel
 from tier_local.learning.kinds.sandboxed.loader import import_plugin_kind
 from tier_local.learning.plugins.store import open_plugin
-from tier_local.learning.training.adapters.attached import to_numpy
+from tier_local.learning.training.attached_adapter import to_numpy
 
 _Fields = Mapping[str, Any]
 _SEE_NO_RECORD = ("describe", "describe_model", "create_initial_adapter", "export")

@@ -16,9 +16,10 @@ from contracts.task.adapter import Adapter, FullFineTuning, Ia3, Lora, PrefixTun
 from tier_local.common.errors import InvalidInputError, is_out_of_memory, summarize_error
 from tier_local.learning.models.language_model import ARCHITECTURE_ERRORS, LanguageModel
 from tier_local.learning.training.adapters import full, ia3, lora, virtual_tokens
-from tier_local.learning.training.adapters.attached import AttachedAdapter, ignore_peft_warnings
+from tier_local.learning.training.adapters.peft_adapter import ignore_peft_warnings
+from tier_local.learning.training.attached_adapter import AttachedAdapter
 
-__all__ = ["AttachedAdapter", "attach", "create_initial_adapter", "ignore_peft_warnings", "outline_adapter"]
+__all__ = ["attach", "create_initial_adapter", "ignore_peft_warnings", "outline_adapter"]
 
 
 def attach(model: PreTrainedModel, spec: Adapter) -> AttachedAdapter:

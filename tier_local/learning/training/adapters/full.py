@@ -16,7 +16,7 @@ from transformers import PreTrainedModel
 from contracts.adapter.manifest import FloatArray, Tensors
 from tier_local.common.files import mmap_chunks
 from tier_local.learning.models.language_model import load_model_as_stored
-from tier_local.learning.training.adapters.attached import AttachedAdapter
+from tier_local.learning.training.attached_adapter import AttachedAdapter
 
 
 class FullWeights(AttachedAdapter):

@@ -8,7 +8,8 @@ from transformers import PreTrainedModel
 from contracts.task.adapter import Ia3
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.models.blocks import find_linear_layers, resolve_block_indices, select_modules
-from tier_local.learning.training.adapters.attached import AttachedAdapter, PeftAdapter
+from tier_local.learning.training.adapters.peft_adapter import PeftAdapter
+from tier_local.learning.training.attached_adapter import AttachedAdapter
 
 _KEY_VALUE_MODULES = ("k_proj", "v_proj", "kv_b_proj", "qkv_proj", "Wqkv", "query_key_value", "c_attn")
 """Key and value projections across architectures. A fused QKV layer gets its queries scaled too."""

@@ -12,7 +12,8 @@ from transformers import PreTrainedModel
 from contracts.task.adapter import LM_HEAD, Lora
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.models.blocks import find_linear_layers, resolve_block_indices, select_modules
-from tier_local.learning.training.adapters.attached import AttachedAdapter, PeftAdapter
+from tier_local.learning.training.adapters.peft_adapter import PeftAdapter
+from tier_local.learning.training.attached_adapter import AttachedAdapter
 from tier_local.learning.training.initial_adapter import LORA_A, draw_lora_a
 
 

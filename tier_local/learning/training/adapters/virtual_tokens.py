@@ -18,7 +18,8 @@ from transformers import PreTrainedModel
 
 from contracts.task.adapter import PTuning, VirtualTokens
 from contracts.task.peft_config import describe_virtual_tokens
-from tier_local.learning.training.adapters.attached import AttachedAdapter, PeftAdapter
+from tier_local.learning.training.adapters.peft_adapter import PeftAdapter
+from tier_local.learning.training.attached_adapter import AttachedAdapter
 
 _COMMON_TOKENS = 5000
 """The most frequent tokens have the lowest ids in a BPE vocabulary. They start training better than noise."""

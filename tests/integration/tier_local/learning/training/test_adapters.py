@@ -29,7 +29,8 @@ from tests.support.task_specs import document, task_spec
 from tier_local.cli.common import translate_local_errors
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.models.language_model import LanguageModel, load_model
-from tier_local.learning.training.adapters import AttachedAdapter, attach, create_initial_adapter
+from tier_local.learning.training.adapters import attach, create_initial_adapter
+from tier_local.learning.training.attached_adapter import AttachedAdapter
 
 ONE_PER_KIND = ("llama", "gemma2", "gpt2", "phi3")
 METHODS: dict[str, dict[str, Any]] = {
