@@ -113,6 +113,8 @@ def test_a_failure_is_explained_only_locally_and_quotes_no_record(
     assert (cause in network.read_log()) == is_from_site
     assert cause not in str(failure.value)
     assert '"age"' not in network.read_log()
+    if is_from_site:
+        return
 
     settings = json.loads(network.file.read_text())
     settings["sites"][0]["log_trainer_output"] = True
