@@ -45,9 +45,9 @@ def ignore(*_: object) -> None:
     """Do nothing, as a callback."""
 
 
-def wait_until(condition: Callable[[], Any]) -> Any:
+def wait_until(condition: Callable[[], Any], timeout_s: float = 120) -> Any:
     """Return the condition's first true value."""
-    return Retrying(retry=retry_if_not_result(bool), stop=stop_after_delay(120), wait=wait_fixed(0.2))(
+    return Retrying(retry=retry_if_not_result(bool), stop=stop_after_delay(timeout_s), wait=wait_fixed(0.2))(
         condition
     )
 

@@ -8,7 +8,7 @@ required site or server was restarted runs forever. Here such a job fails prompt
 resubmitted. NVFlare also waits ten minutes for a silent site, and forever for one that has logged in anew.
 
 Tests: `tests/unit/tier_local/nvflare/test_scheduler.py` and
-`tests/integration/tier_local/nvflare/runners/test_production.py`.
+`tests/integration/tier_local/nvflare/runners/test_crashes.py`.
 """
 
 import contextlib

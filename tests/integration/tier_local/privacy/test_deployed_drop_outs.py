@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 from safetensors.numpy import load_file
 
+from tests.support.deployed_rounds import hold_site, start_round
 from tests.support.federation import Federation, provision
-from tests.support.local_world import make_world, start, write_records
+from tests.support.local_world import make_world, write_records
 from tests.support.task_specs import changed
 from tests.support.workers import assert_close, wait_until
 from tests.support.world_network import WorldNetwork
@@ -46,23 +47,18 @@ def test_a_site_that_drops_out_after_training_is_left_out(
     federation: Federation, tmp_path: Path, fault: signal.Signals
 ) -> None:
     world, out = federation.world, tmp_path / "out"
-    network = federation.network_file("deployed.json", min_sites=3, reply_timeout_seconds=400)
-    job = start(world.job("train", out, "--network", str(network)))
     # Hold one survivor back, so that the masking cannot begin before the fault.
-    wait_until(federation.site_file(SURVIVORS[0]).progress_file.exists)
-    os.kill(held := federation.find_job_process(SURVIVORS[0]), signal.SIGSTOP)
-    try:
+    with hold_site(federation.site_file(SURVIVORS[0])) as is_held:
+        job = start_round(federation, out, "drop-out", min_sites=3, reply_timeout_seconds=400)
+        wait_until(is_held)
         # The server has the victim's key now, so the survivors will have to mask twice.
         wait_until(lambda: json.loads((out / "progress.json").read_bytes()).get("done") == len(SITES) - 1)
         os.kill(federation.find_job_process(VICTIM), fault)
-        os.kill(held, signal.SIGCONT)
-        _, errors = job.communicate(timeout=500)
+    try:
+        assert job.finish()["sites_left_out"] == {VICTIM: "no reply"}
     finally:
-        job.kill()
-        for site in SITES:
-            federation.freeze(site, signal.SIGCONT)
+        job.process.kill()
+        federation.freeze(VICTIM, signal.SIGCONT)
 
-    assert job.returncode == 0, errors
-    assert json.loads((out / "report.json").read_bytes())["sites_left_out"] == {VICTIM: "no reply"}
     survivors = WorldNetwork(world, world.spec, len(SURVIVORS))
     assert_close(load_file(out / "adapter.safetensors"), survivors.train(1), survivors.parent.adapter)

@@ -1,4 +1,4 @@
-"""Inner rounds in a provisioned federation: reproducibility, code refusal, recovery, stragglers.
+"""Inner rounds in a provisioned federation: reproducibility, policies, deadlines and code refusal.
 
 All tests share one federation, whose server and two sites keep running across rounds, as in hospitals.
 """
@@ -37,7 +37,6 @@ from tests.support.federation import (
     provision_locally,
     with_code,
 )
-from tests.support.hostile_participant import ATTACKS, FORGED
 from tests.support.local_world import REPOSITORY, LocalWorld, make_world, run, start, write_records
 from tests.support.plugins import make_script_wheel
 from tests.support.task_specs import build_final_model, changed
@@ -71,8 +70,6 @@ from tier_local.site.settings import SiteFile
 pytestmark = pytest.mark.slow
 
 DEADLINE_SECONDS = 300.0
-MAX_SERVER_BYTES = 256 << 20
-"""Memory limit per server process; an honest round uses less than half of it."""
 
 
 def wait_until(condition: Callable[[], Any], what: str, seconds: float = DEADLINE_SECONDS) -> None:
@@ -163,21 +160,6 @@ def test_rounds_and_votes_of_a_task_run_in_the_same_processes(
     assert run(*arguments(federation, tmp_path, "warm-3")).returncode == 0
     assert (tmp_path / "adapter.safetensors").read_bytes() == (simulated / "adapter.safetensors").read_bytes()
     assert [federation.find_job_process(name) for name in ("server", *SITES)] == processes
-
-
-@pytest.mark.fault
-@pytest.mark.parametrize("settings", [{}, {"min_sites": None}])
-def test_site_that_restarts_between_rounds_takes_part_in_the_next(
-    federation: Federation, tmp_path: Path, settings: dict[str, int]
-) -> None:
-    network = federation.network_file("restart.json", **settings)
-    assert run(*arguments(federation, tmp_path, "before-restart", network)).returncode == 0
-    connections = federation.connection_count("hospital-2")
-    federation.freeze("hospital-2", signal.SIGKILL)
-    wait_until(lambda: federation.connection_count("hospital-2") > connections, "hospital-2 is back")
-    done = run(*arguments(federation, tmp_path, "after-restart", network))
-    assert (done.returncode, done.stderr) == (0, "")
-    assert report_in(tmp_path)["sites"] == 2
 
 
 @pytest.fixture
@@ -314,75 +296,6 @@ def test_deployed_sites_log_one_update_for_each_inner_round(federation: Federati
     assert (first[0], len(set(first))) == (spec.initial_adapter_digest, 3)
 
 
-@pytest.mark.fault
-@pytest.mark.usefixtures("cold_start")
-def test_a_round_is_picked_up_after_a_crash_and_not_run_twice(
-    federation: Federation, simulated: Path, tmp_path: Path
-) -> None:
-    with federation.session() as session:
-        jobs_before = len(session.list_jobs())
-    first = start(arguments(federation, tmp_path / "first", "round-2"))
-    progress = tmp_path / "first" / "progress.json"
-    wait_until(
-        lambda: progress.exists() and json.loads(progress.read_bytes())["stage"] == "training", "it runs"
-    )
-    first.kill()
-    first.wait()
-    again = run(*arguments(federation, tmp_path / "again", "round-2"))
-    assert (again.returncode, again.stderr) == (0, "")
-    adapter = (tmp_path / "again" / "adapter.safetensors").read_bytes()
-    assert adapter == (simulated / "adapter.safetensors").read_bytes()
-    # The round is done now, so a third request gets the same result immediately.
-    assert run(*arguments(federation, tmp_path / "third", "round-2")).returncode == 0
-    assert (tmp_path / "third" / "adapter.safetensors").read_bytes() == adapter
-    with federation.session() as session:
-        jobs = session.list_jobs()
-    assert len(jobs) == jobs_before + 1
-
-
-@pytest.mark.fault
-@pytest.mark.usefixtures("cold_start")
-def test_round_survives_the_death_of_a_site_and_of_the_server(federation: Federation, tmp_path: Path) -> None:
-    """Both lose their jobs, which NVFlare would otherwise treat as running forever."""
-    without = start(arguments(federation, tmp_path / "without", "round-8"))
-    kill_during_job(federation, "hospital-2")
-    assert without.wait(DEADLINE_SECONDS) == 1, without.stderr and without.stderr.read()
-
-    # The node retries once.
-    again = start(arguments(federation, tmp_path / "again", "round-8"))
-    kill_during_job(federation, "server")
-    assert again.wait(DEADLINE_SECONDS) == 0, again.stderr and again.stderr.read()
-    assert report_in(tmp_path / "again")["sites"] == 2
-    with federation.session() as session:
-        assert len(list_active_jobs(session)) == 1
-
-
-@pytest.mark.fault
-@pytest.mark.usefixtures("cold_start")
-def test_a_restarted_site_is_not_waited_for_and_joins_the_next_job(
-    federation: Federation, tmp_path: Path
-) -> None:
-    network = federation.network_file("patient.json", min_sites=1)
-    connections = federation.connection_count("hospital-2")
-    job = start(arguments(federation, tmp_path / "without", "restart-1", network))
-    kill_during_job(federation, "hospital-2")
-    assert job.wait(DEADLINE_SECONDS) == 0, job.stderr and job.stderr.read()
-    assert report_in(tmp_path / "without")["sites_left_out"] == {"hospital-2": "no reply"}
-
-    wait_until(lambda: federation.connection_count("hospital-2") > connections, "it has signed in again")
-    again = run(*arguments(federation, tmp_path / "again", "restart-2", network))
-    assert again.returncode == 0, again.stderr
-    assert report_in(tmp_path / "again")["sites"] == 2
-
-
-def kill_during_job(federation: Federation, name: str) -> None:
-    """Kill a kit's NVFlare processes while hospital-2 runs a job; ``serve`` restarts them."""
-    progress_file = federation.site_file("hospital-2").progress_file
-    progress_file.unlink(missing_ok=True)
-    wait_until(progress_file.exists, "hospital-2 works")
-    federation.freeze(name, signal.SIGKILL)
-
-
 # Otherwise the job waits in the queue behind the standing jobs of earlier tests.
 @pytest.mark.usefixtures("cold_start")
 def test_a_job_that_brings_code_is_refused_by_the_sites(federation: Federation, tmp_path: Path) -> None:
@@ -392,64 +305,6 @@ def test_a_job_that_brings_code_is_refused_by_the_sites(federation: Federation, 
     for site in ("hospital-1", "hospital-2"):
         assert re.search(f"{site}: [^:]*something other", detail)
     assert not marker.exists()
-
-
-@pytest.mark.fault
-@pytest.mark.usefixtures("cold_start")
-def test_a_frozen_site_is_left_out_and_named(federation: Federation, tmp_path: Path) -> None:
-    network = federation.network_file("patient.json", min_sites=1)
-    progress_file = federation.site_file("hospital-2").progress_file
-    progress_file.unlink(missing_ok=True)
-    job = start(arguments(federation, tmp_path / "without", "round-3", network))
-    wait_until(progress_file.exists, "hospital-2 works")
-    frozen = federation.find_processes("hospital-2")
-    try:
-        for process in frozen:
-            os.kill(process, signal.SIGSTOP)
-        assert job.wait(DEADLINE_SECONDS) == 0, job.stderr and job.stderr.read()
-        # It is still frozen, so the next round starts without it.
-        again = run(*arguments(federation, tmp_path / "again", "round-3-again", network))
-    finally:
-        for process in frozen:
-            os.kill(process, signal.SIGCONT)
-    report = report_in(tmp_path / "without")
-    assert (report["sites"], report["sites_left_out"]) == (1, {"hospital-2": "no reply"})
-
-    assert (again.returncode, again.stderr) == (0, "")
-    varying = {"seconds": 0}
-    assert report_in(tmp_path / "again") | varying == report | varying
-
-
-@pytest.mark.fault
-@pytest.mark.usefixtures("cold_start")
-def test_site_whose_job_process_dies_is_left_out_of_that_job(federation: Federation, tmp_path: Path) -> None:
-    """NVFlare would abort the job, although the other site can finish it alone."""
-    network = federation.network_file("patient.json", min_sites=1)
-    with federation.session() as session:
-        jobs_before = len(session.list_jobs())
-    progress_file = federation.site_file("hospital-2").progress_file
-    progress_file.unlink(missing_ok=True)
-    job = start(arguments(federation, tmp_path, "round-7", network))
-    wait_until(progress_file.exists, "hospital-2 works")
-    os.kill(federation.find_job_process("hospital-2"), signal.SIGKILL)
-    assert job.wait(DEADLINE_SECONDS) == 0, job.stderr and job.stderr.read()
-    report = report_in(tmp_path)
-    assert (report["sites"], report["sites_left_out"]) == (1, {"hospital-2": "no reply"})
-    with federation.session() as session:
-        assert len(session.list_jobs()) == jobs_before + 1
-
-
-@pytest.mark.fault
-def test_finished_job_whose_files_are_lost_is_run_again(federation: Federation, tmp_path: Path) -> None:
-    first = run(*arguments(federation, tmp_path / "first", "lost-1"))
-    assert (first.returncode, first.stderr) == (0, "")
-    stored = list(federation.kits["server"].workspace.rglob("adapter.safetensors"))
-    assert stored
-    for path in stored:
-        path.unlink()
-    again = run(*arguments(federation, tmp_path / "again", "lost-1"))
-    assert (again.returncode, again.stderr) == (0, "")
-    assert report_in(tmp_path / "again")["sites"] == 2
 
 
 def test_deployed_site_enforces_its_own_policy(federation: Federation, tmp_path: Path) -> None:
@@ -651,54 +506,6 @@ def test_hostile_hospital_is_refused_and_cannot_abort_a_round(
     assert (tmp_path / "adapter.safetensors").read_bytes() == (simulated / "adapter.safetensors").read_bytes()
 
 
-@pytest.fixture(scope="module")
-def hostile_participant(federation: Federation) -> Kit:
-    """The kit of a hostile hospital that takes part in rounds."""
-    return another_kit(federation.world.folder / "federation", "aurora", "hospital-4")
-
-
-@pytest.mark.fault
-@pytest.mark.parametrize("attack", ATTACKS)
-@pytest.mark.usefixtures("cold_start")
-def test_hostile_participant_cannot_abort_its_round(
-    federation: Federation, hostile_participant: Kit, simulated: Path, tmp_path: Path, attack: str
-) -> None:
-    sites = [{"name": site} for site in (*SITES, hostile_participant.name)]
-    network = federation.network_file("willing.json", sites=sites, min_sites=1, reply_timeout_seconds=100)
-    connection_count = federation.connection_count(hostile_participant.name)
-    hostile = subprocess.Popen(
-        [sys.executable, "-m", "tests.support.hostile_participant", hostile_participant.folder, attack],
-        cwd=REPOSITORY,
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        text=True,
-    )
-    try:
-        wait_until(
-            lambda: federation.connection_count(hostile_participant.name) > connection_count,
-            "it has signed in",
-        )
-        job = start(arguments(federation, tmp_path, attack, network))
-        memory_bytes = [0]
-
-        def is_over() -> bool:
-            memory_bytes.append(federation.max_memory_bytes("server"))
-            return job.poll() is not None
-
-        wait_until(is_over, "the round ends")
-        assert job.returncode == 0, job.stderr and job.stderr.read()
-        outcome = json.loads(hostile.communicate(timeout=DEADLINE_SECONDS)[0])
-    finally:
-        hostile.kill()
-        hostile.wait()
-    assert outcome != [], "it did not attack"
-    assert report_in(tmp_path)["sites_left_out"].keys() == {hostile_participant.name}
-    assert (tmp_path / "adapter.safetensors").read_bytes() == (simulated / "adapter.safetensors").read_bytes()
-    assert max(memory_bytes) < MAX_SERVER_BYTES
-    ended = (FORGED, "Exception in thread")
-    assert [line for line in federation.logged_lines("server") if line.startswith(ended)] == []
-
-
 def test_nvflare_handles_only_allowlisted_messages(federation: Federation) -> None:
     """Covers all processes of the federation, including job processes."""
     logs = "".join((federation.kits[name].folder / LOG_FILE).read_text() for name in ("server", *SITES))
@@ -710,7 +517,7 @@ def test_nvflare_handles_only_allowlisted_messages(federation: Federation) -> No
     refusals = re.findall("refused(?: from|:) .*", logs)
     # A reply that arrives after its requester has timed out or died is not needed by any round.
     expected = re.compile(
-        "refused from (hospital-[34]: |.*: no request is waiting)|refused: the job contains something other"
+        "refused from (hospital-3: |.*: no request is waiting)|refused: the job contains something other"
     )
     assert {line for line in refusals if not expected.match(line)} == set()
 
