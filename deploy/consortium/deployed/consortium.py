@@ -287,7 +287,6 @@ class LocalDeployment:
         proxy: Connect the nodes through nginx.
         inner_backends: By network name, the class of an inner tier that misbehaves, as `module:Class`.
         inner: Where the inner rounds run.
-        hosts: Where each party runs. Other hosts than this machine need `proxy`.
         console: Receives the progress output.
         hub: The chain and the hub.
 
@@ -300,7 +299,6 @@ class LocalDeployment:
     proxy: bool = False
     inner_backends: Mapping[str, str] = field(default_factory=dict)
     inner: InnerMode = InnerMode.DEPLOYED
-    hosts: Hosts = field(default_factory=Hosts)
     console: Console = field(default_factory=lambda: Console(stderr=True, highlight=False))
     hub: LocalHub = field(init=False)
 
@@ -309,9 +307,9 @@ class LocalDeployment:
         if self.proxy:
             find_nginx()
         self.layout.make()
-        self.hub = LocalHub(self.layout, HubAddresses.allocate(self.hosts.hub, proxy=self.proxy))
+        self.hub = LocalHub(self.layout, HubAddresses.allocate(proxy=self.proxy))
         # This goes on in the background, while the caller prepares the data and builds the task.
-        self.hub.supervisor.share_imports(trains=self.inner is InnerMode.DEPLOYED)
+        self.hub.supervisor.share_imports(trains=True)
 
     def start(
         self, consortium: Consortium, inner_backends: Mapping[str, str] | None = None
@@ -326,9 +324,7 @@ class LocalDeployment:
         with show_step(self.console, "Starting the chain and the hub"):
             self.hub.start(collateral=COLLATERAL if self.money else None)
         backends = {**self.inner_backends, **(inner_backends or {})}
-        running = DeployedConsortium.start(
-            consortium, self.hub, self.hosts, self.console, backends, self.inner
-        )
+        running = DeployedConsortium.start(consortium, self.hub, Hosts(), self.console, backends, self.inner)
         self.console.print(self.hub.sign_in_instructions(), markup=False, soft_wrap=True)
         return running
 
