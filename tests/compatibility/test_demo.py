@@ -1,6 +1,5 @@
-"""The tiny demo behind a quirky RPC provider and a dead HTTP proxy, with artifacts in an S3 bucket."""
+"""The tiny demo with an attacker and money, behind a quirky RPC provider and a dead HTTP proxy, with S3."""
 
-import json
 import os
 import subprocess
 import sys
@@ -8,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from contracts.protocol.phase import Phase
+from deploy.demo.report import DemoReport
 from tests.chain.provider import KEY
 from tests.support.paths import REPOSITORY
 from tests.support.s3 import S3Server
@@ -24,7 +25,8 @@ def test_demo_runs_behind_a_quirky_provider_with_s3(tmp_path: Path, s3: S3Server
     done = subprocess.run(
         [
             *(sys.executable, "-m", "tests.compatibility.demo_behind_provider"),
-            *("--profile", "tiny", "--out", run, "--model-cache", tmp_path / "models"),
+            *("--profile", "tiny", "--malicious", "--money"),
+            *("--out", run, "--model-cache", tmp_path / "models"),
         ],
         cwd=REPOSITORY,
         env=environment | dict.fromkeys(("HTTP_PROXY", "HTTPS_PROXY", "all_proxy"), DEAD_PROXY),
@@ -34,9 +36,17 @@ def test_demo_runs_behind_a_quirky_provider_with_s3(tmp_path: Path, s3: S3Server
         check=False,
     )
     assert done.returncode == 0, done.stdout
-    rounds = json.loads((run / "report.json").read_text())["rounds"]
-    assert {each["phase"] for each in rounds} == {"final"}
-    stored = {key.rpartition("/")[2] for key in s3.keys(bucket_url)}
-    assert {each["aggregate_digest"] for each in rounds} <= stored
+    report = DemoReport.model_validate_json((run / "report.json").read_bytes())
+    (closed,), names = report.rounds, report.networks
+    assert closed.phase is Phase.FINAL
+    assert {names[each.node]: each.standing for each in closed.proposals} == {
+        "oncology": "accepted",
+        "internal": "accepted",
+        "senses": "broken",
+        "perinatal": "refused",
+    }
+    assert report.money is not None
+    assert [names[node] for node in report.money.fined] == ["senses"]
+    assert closed.aggregate_digest in {key.rpartition("/")[2] for key in s3.keys(bucket_url)}
     assert KEY not in done.stdout
     assert [log.name for log in (run / "logs").iterdir() if KEY in log.read_text(errors="replace")] == []

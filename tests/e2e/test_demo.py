@@ -20,6 +20,7 @@ from contracts.protocol.deployment import Deployment
 from contracts.task import TaskSpec
 from deploy.consortium.layout import RunLayout
 from deploy.demo import random_llama
+from deploy.demo.report import DemoReport
 from tests.hostile.attack import OVER_HTTP, attack
 from tests.hostile.target import read_until, running_demo, wait_for_hub
 from tests.support.processes import read_command_line
@@ -77,8 +78,7 @@ def test_a_round_without_money_is_final_and_verified(
     write_letters(tmp_path / "letters.csv")
     process = launch(
         *("--data", str(tmp_path / "letters.csv"), "--model", str(tmp_path / "model")),
-        "--one-row-per-person",
-        "--keep",
+        *("--one-row-per-person", "--baselines", "--keep"),
     )
     assert process.stdout is not None
     # Meanwhile others are after it: `pytest tests/hostile` in its short form.
@@ -109,7 +109,8 @@ def test_a_round_without_money_is_final_and_verified(
     assert report["test_set"]["samples"] == []
     # Final says that the voters' median improvement by the aggregate is not below 0; how much one tiny round
     # adds on the test set is nobody's promise.
-    assert list(report["test_set"]["models"]) == ["base", "federated"]
+    alone = [f"{name} alone" for name in sorted(report["networks"].values())]
+    assert list(report["test_set"]["models"]) == ["base", "federated", *alone, "central"]
 
     assert report["validation"]["sites"] == 8
     assert report["money"] is None
@@ -144,6 +145,21 @@ def test_a_round_without_money_is_final_and_verified(
     reopened.send_signal(signal.SIGINT)
     assert reopened.wait(timeout=60) == 0
     assert processes_below(tmp_path / "run") == []
+
+
+@pytest.mark.timeout(1800)
+def test_a_private_demo_behind_the_proxy_reports_what_its_hospitals_spent(
+    tmp_path: Path, launch: Callable[..., "subprocess.Popen[bytes]"]
+) -> None:
+    process, layout = launch("--private", "--proxy"), RunLayout(tmp_path / "run")
+    output = process.communicate()[0].decode()
+    assert process.returncode == 0, output
+    (spent,) = re.findall(r"12 hospitals .* ε = ([0-9.]+) of 8 ", output)
+    assert 7 < float(spent) <= 8
+    assert TaskSpec.parse((layout.task / "task.json").read_bytes()).training.secure_aggregation
+    (closed,) = DemoReport.model_validate_json(layout.report.read_bytes()).rounds
+    assert (len(closed.proposals), closed.faults) == (PROPOSERS, ())
+    assert (layout.logs / "proxy.log").exists()
 
 
 @pytest.mark.fault
