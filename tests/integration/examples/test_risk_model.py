@@ -1,11 +1,8 @@
 """Runs the tutorials and the notebook of `examples/risk-model`, and the guide of `examples/survival`."""
 
-import os
 import re
 import runpy
 import shutil
-import subprocess
-import sys
 from pathlib import Path
 from typing import Any
 
@@ -15,21 +12,17 @@ import pytest
 from nbclient import NotebookClient
 
 from collegium import Run
+from tests.support.commands import run_page
 from tests.support.exports import run_onnx
 from tests.support.kind_tasks import run
 from tests.support.paths import REPOSITORY
 
-
-def run_page(page: str, example: str, folder: Path) -> None:
-    shutil.copy(REPOSITORY / "examples" / example / "make_data.py", folder)
-    blocks = re.findall(r"```sh\n(.*?)```", (REPOSITORY / "docs" / page).read_text(), re.DOTALL)
-    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-    subprocess.run(["sh", "-ec", "".join(blocks)], cwd=folder, env=os.environ | {"PATH": path}, check=True)
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("forks")]
 
 
-@pytest.mark.slow
 def test_a_private_survival_model_exports_the_true_curves(tmp_path: Path) -> None:
-    run_page("how-to/survival.md", "survival", tmp_path)
+    shutil.copy(REPOSITORY / "examples/survival/make_data.py", tmp_path)
+    run_page("how-to/survival.md", tmp_path)
     trained = Run.load(tmp_path / "run")
     assert trained.spec.privacy is not None
     curves = run_onnx(tmp_path / "model", [{"age": 80, "stage": "III"}, {"age": 50, "stage": "I"}])
@@ -39,9 +32,9 @@ def test_a_private_survival_model_exports_the_true_curves(tmp_path: Path) -> Non
     assert [predicted[f"survival_{day}"] for day in days] == pytest.approx(curves[0], abs=1e-5)
 
 
-@pytest.mark.slow
 def test_the_exported_model_has_learnt_the_risk(tmp_path: Path) -> None:
-    run_page("tutorials/risk-model.md", "risk-model", tmp_path)
+    shutil.copy(REPOSITORY / "examples/risk-model/make_data.py", tmp_path)
+    run_page("tutorials/risk-model.md", tmp_path)
     rows = [
         {"age": 90, "creatinine": 2, "ward": "cardiology"},
         {"age": 40, "creatinine": None, "ward": "surgery"},
@@ -62,7 +55,6 @@ class RecordingClient(NotebookClient):
         return super().process_message(msg, cell, cell_index)
 
 
-@pytest.mark.slow
 def test_the_notebook_shows_progress_tables_and_plots(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -81,7 +73,6 @@ def test_the_notebook_shows_progress_tables_and_plots(
     assert (tmp_path / "run/model/model.onnx").is_file()
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("no_memory_limit")
 def test_the_private_tutorial_learns(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)

@@ -1,20 +1,15 @@
 """Runs the commands of docs/tutorials/train.md verbatim and in order."""
 
 import json
-import os
 import re
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
 from deploy.demo import random_llama
-from tests.support.paths import REPOSITORY
+from tests.support.commands import run_page
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
-
-DOCUMENT = REPOSITORY / "docs/tutorials/train.md"
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("forks")]
 
 
 def write_records(file: Path, columns: str, encoding: str, patients: range) -> None:
@@ -33,31 +28,14 @@ def test_every_command_of_the_document_works(tmp_path: Path) -> None:
     write_records(tmp_path / "notes.csv", "Question;Answer", "utf-8-sig", range(200))
     write_records(tmp_path / "test.csv", "Question;Answer", "utf-8", range(200, 212))
     write_records(tmp_path / "letters.csv", "Frage;Antwort", "cp1252", range(60))
-    blocks = re.findall(r"^```sh\n(.*?)^```$", DOCUMENT.read_text(), flags=re.MULTILINE | re.DOTALL)
-    done = subprocess.run(
-        ["bash", "-euo", "pipefail", "-c", "\n".join(blocks)],
-        cwd=tmp_path,
-        # One thread each: other tests run beside this one.
-        env=os.environ
-        | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "OMP_NUM_THREADS": "1"},
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert done.returncode == 0, done.stdout[-2_000:] + done.stderr
-    assert "60 of 60" in done.stdout
-    assert "⟦one tablet" in done.stdout
+    output = run_page("tutorials/train.md", tmp_path)
+    assert "60 of 60" in output
+    assert "⟦one tablet" in output
     assert (tmp_path / "hospital" / "heldout.jsonl").is_file()
-    assert (
-        len(
-            re.findall(
-                r"(?m)^chrf +base .*\n.* alone .*\n.* alone .*\n +federated .*\n +central ", done.stdout
-            )
-        )
-        == 1
-    )
+    comparison = r"(?m)^chrf +base .*\n.* alone .*\n.* alone .*\n +federated .*\n +central "
+    assert len(re.findall(comparison, output)) == 1
     assert (tmp_path / "results.png").is_file()
     assert (tmp_path / "predictions.csv").read_bytes().startswith(b"patient,prediction\nP200,")
-    assert "majority baseline: accuracy 1.000" in done.stdout
+    assert "majority baseline: accuracy 1.000" in output
     assert (tmp_path / "my-trained-model" / "model.safetensors").is_file()
     assert (tmp_path / "my-adapter" / "adapter_model.safetensors").is_file()
