@@ -1,6 +1,5 @@
 """A consortium with two tasks on the built-in chain, whose machines can be killed."""
 
-import os
 import signal
 import sys
 import time
@@ -39,7 +38,6 @@ from tests.support.kind_data import Rows, make_stays, make_table, write_rows
 from tests.support.node_settings import set_settings
 from tests.support.operator_api import authorize
 
-IS_DEEP = os.environ.get("COLLEGIUM_DEEP") == "1"
 HOSPITALS = (("north", "hospital-1"), ("north", "hospital-2"), ("south", "hospital-1"))
 NETWORKS = ("north", "south")
 PATIENTS = 600

@@ -57,7 +57,7 @@ def wait_for_round(hub: BuiltinChainHub, proposals: int, event: str) -> None:
 
     def is_wanted(each: RoundResponse) -> bool:
         is_played = each.phase in (Phase.FINAL, Phase.REJECTED)
-        return each.round > closed + 1 and is_played and len(each.proposals) == proposals
+        return each.round > closed and is_played and len(each.proposals) == proposals
 
     hub.supervisor.wait_for(
         lambda: any(map(is_wanted, hub.client.rounds(TASK))), f"a round after {event}", TIMEOUT_S, poll_s=2

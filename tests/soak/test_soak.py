@@ -19,9 +19,10 @@ import pytest
 from contracts.api.lifecycle import Party, Wait
 from contracts.protocol.phase import Phase
 from deploy.consortium.deployed.services import BIN
-from tests.soak.machines import HOSPITALS, IS_DEEP, Machines, Study, report, run_machines
+from tests.soak.machines import HOSPITALS, Machines, Study, report, run_machines
 from tests.soak.observer import HUB, LONG_WAIT_S, Observer
 
+IS_DEEP = os.environ.get("COLLEGIUM_DEEP") == "1"
 ROUNDS = 50 if IS_DEEP else 6
 SEED = int(os.environ.get("COLLEGIUM_SOAK_SEED", "1"))
 POLL_S = 2.0
