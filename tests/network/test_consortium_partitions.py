@@ -1,215 +1,149 @@
 """Network partitions while a task runs, with the hub, each network and each hospital on its own host.
 
-`collegium demo` starts the processes on each host, with deployed federations. During training, a hospital is
-cut off until its network has proposed without it. During scoring, the hub is cut off until every node has
-noticed. Nothing is restarted, and the task must still finish correctly.
+A host that is cut off gets neither responses nor errors. During training, a hospital is cut off until its
+network has proposed without it. During scoring, the hub is cut off until every node has noticed. Nothing is
+restarted, the hospital must take part in the next round, and the task must finish correctly.
 """
 
 import json
-import subprocess
+import sys
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import suppress
-from dataclasses import dataclass
-from functools import partial
+from contextlib import closing
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 from rich.console import Console
 
-from collegium.client.api import Client
-from collegium.common.hub_errors import HubError
-from collegium.common.system.processes import MARK_VARIABLE, ProcessTree
+from contracts.api.rounds import RoundResponse
+from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import ROUND_POINTS
-from deploy.consortium.deployed.consortium import LocalDeployment
+from deploy.consortium.deployed.consortium import DeployedConsortium
 from deploy.consortium.deployed.hosts import Host, Hosts
-from deploy.consortium.deployed.services import BIN, common_environment, hub_environment
+from deploy.consortium.deployed.hub import LocalHub
+from deploy.consortium.deployed.services import HubAddresses
+from deploy.consortium.deployed.supervisor import contain_processes
 from deploy.consortium.layout import RunLayout
-from deploy.demo.profile import NETWORK_NAMES, TINY
-from deploy.demo.report import DemoReport
-from deploy.demo.run import DemoOptions, run_demo
+from deploy.demo.profile import TINY
 from tests.support import network_hosts
-from tests.support.flower_rig import until
+from tests.support.consortium import create_demo_consortium
+from tests.support.deployed_rounds import hold_site
 from tests.support.network_hosts import NetworkHosts
-from tests.support.node_settings import set_settings, settings_in
+from tests.support.paths import REPOSITORY
+from tier_local.common.network import Network
+from tier_local.nvflare.provisioning.hospital import HospitalSettings
+from tier_local.nvflare.runners.network_status import get_network_status
+from tier_local.site.settings import SiteFile
 
-pytestmark = [pytest.mark.usefixtures("namespaces"), pytest.mark.timeout(1500)]
+pytestmark = [pytest.mark.usefixtures("namespaces", "forks"), pytest.mark.timeout(1500)]
 
 HUB = "hub"
-REPLY_TIMEOUT_S = 90
-"""How long a network waits for an optional hospital."""
+NETWORKS = NORTH, SOUTH = "north", "south"
+HOSPITAL = TINY.hospitals[-1]
+PROFILE = replace(TINY, networks=NETWORKS).with_terms(rounds=2, min_seats=2, training_s=900, committing_s=900)
+TASK = 1
 STEP_S = 400.0
-END_S = 1_000.0
 CONNECTION_FAILED = "Connection attempt failed"
 RESTARTED = "; restarting in"
 
 
 @dataclass(frozen=True)
 class Run:
-    """A demo that runs in the background."""
+    """A running consortium, and its hosts. The test is on the hub's host."""
 
     hosts: NetworkHosts
-    job: LocalDeployment
-    layout: RunLayout
-    ended: "Future[DemoReport]"
+    consortium: DeployedConsortium
+    hub: LocalHub
 
-    def until(self, condition: Callable[[], object], what: str) -> None:
-        """Wait for a condition, and fail early if the run ends first."""
+    def until(self, condition: Callable[[], bool], what: str) -> None:
+        self.hub.supervisor.wait_for(condition, what, STEP_S)
 
-        def holds() -> object:
-            if self.ended.done() and not condition():
-                raise AssertionError(f"the run is over: {self.ended.result()}")
-            return condition()
+    def read_round(self, number: int) -> RoundResponse:
+        self.until(lambda: self.hub.client.round(TASK, number) is not None, f"round {number}")
+        found = self.hub.client.round(TASK, number)
+        assert found is not None
+        return found
 
-        until(holds, STEP_S, what)
+    def read_site_file(self, network: str) -> SiteFile:
+        return HospitalSettings.read(self.hub.layout.hospital_settings(network, HOSPITAL)).site_file()
 
-    def round(self) -> dict[str, Any]:
-        """The round as the hub shows it; empty before there is one."""
-        token = self.layout.tokens / "admin"
-        if not token.exists():
-            return {}
-        hub = Client(self.job.hub.addresses.hub_url, token.read_text().strip())
-        with self.hosts[HUB].entered(), hub, suppress(HubError):
-            return hub.get("/v1/tasks/1/rounds/1")
-        return {}
+    def has_sealed(self, network: str) -> bool:
+        return network in map(self.consortium.nodes.get, self.read_round(1).sealed)
 
-    def artifact(self, digest: str) -> Path:
-        """Where the hub keeps an artifact."""
-        name = digest.removeprefix("0x")
-        return self.layout.artifacts / name[:2] / name
+    def wait_for_report(self, network: str, number: int) -> Any:
+        """Return the report of a network's proposal, once its seal is opened."""
+        self.until(lambda: self.read_round(number).phase > Phase.OPENING, f"the proposals of round {number}")
+        proposals = {self.consortium.nodes[each.node]: each for each in self.read_round(number).proposals}
+        name = proposals[network].report_digest.removeprefix("0x")
+        return json.loads((self.hub.layout.artifacts / name[:2] / name).read_bytes())
 
-    def site_file(self, network: str, hospital: str, name: str) -> Path:
-        """Return the path of a status file of a hospital's current job."""
-        return self.layout.federation(network) / hospital / name
+    def has_all_hospitals(self, network: str) -> bool:
+        with self.hosts[network].entered():
+            status = get_network_status(Network.read(self.hub.layout.node_settings(network)))
+        return all(site.problem is None for site in status.sites)
 
-    def is_evaluating(self) -> bool:
-        """Return whether any hospital is evaluating adapters."""
-        files = (
-            self.site_file(network, hospital, "progress.json")
-            for network in NETWORK_NAMES
-            for hospital in TINY.hospitals
-        )
-        return any(json.loads(file.read_bytes())["stage"] == "evaluating" for file in files if file.exists())
-
-    def network_that_proposes_and_votes(self) -> str:
-        """Return a network with both roles; one exists, as four networks share five roles."""
-        drawn = self.round()
-        both = set(drawn["proposers"]) & set(drawn["voters"])
-        return next(name for name in NETWORK_NAMES if self.node_address(name) in both)
-
-    def node_address(self, network: str) -> str:
-        """The account of a network's node."""
-        address: str = settings_in(self.layout.node_settings(network))["address"]
-        return address
-
-    def find_proposal(self, network: str) -> Any:
-        """Return a network's proposal, or None before its seal is opened."""
-        address = self.node_address(network)
-        return next((each for each in self.round()["proposals"] if each["node"] == address), None)
-
-    def collegium(self, *arguments: str) -> Any:
-        """Run a command on the hub's host and return its ``data``."""
-        with self.hosts[HUB].entered():
-            done = subprocess.run(
-                [BIN / "collegium", *arguments, "--json"],
-                env=common_environment() | hub_environment(self.layout),
-                capture_output=True,
-                timeout=STEP_S,
-                check=False,
-            )
-        assert done.returncode == 0, done.stdout
-        return json.loads(done.stdout)["data"]
-
-    def node_log(self, network: str) -> str:
-        return (self.layout.logs / f"node-{network}.log").read_text(errors="replace")
-
-    def allow_missing_sites(self) -> None:
-        """Configure each network to need one hospital, and to wait a limited time for the other."""
-        for name in NETWORK_NAMES:
-            file = self.layout.node_settings(name)
-            self.until(file.exists, f"the file of {name}")
-            lenient = {"min_sites": 1, "reply_timeout_seconds": REPLY_TIMEOUT_S}
-            set_settings(file, network=settings_in(file)["network"] | lenient)
+    def count_in_log(self, network: str, text: str) -> int:
+        return (self.hub.layout.logs / f"node-{network}.log").read_text(errors="replace").count(text)
 
 
 @pytest.fixture
 def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
-    """A started demo with each party on its own host."""
-    layout = RunLayout(tmp_path / "run")
-    layout.make()
-    hospitals = {
-        (name, hospital): host_name(name, hospital) for name in NETWORK_NAMES for hospital in TINY.hospitals
-    }
-    with (
-        NetworkHosts.create(HUB, *NETWORK_NAMES, *hospitals.values()) as hosts,
-        ProcessTree(grace_seconds=5.0) as tree,
-        (tmp_path / "demo.log").open("w") as log,
-        ThreadPoolExecutor(1) as executor,
-    ):
-        monkeypatch.setenv(MARK_VARIABLE, tree.environment()[MARK_VARIABLE])
-        # The demo itself is at the hub.
-        demo_hosts = Hosts(
-            hub=Host(hosts[HUB].address),
-            networks={name: _host(hosts[name]) for name in NETWORK_NAMES},
-            hospitals={names: _host(hosts[name]) for names, name in hospitals.items()},
+    monkeypatch.setenv("PYTHONPATH", str(REPOSITORY))
+    (layout := RunLayout(tmp_path / "run")).make()
+    consortium = create_demo_consortium(PROFILE, layout, tmp_path / "models")
+    # There is no reply timeout, so a server must notice by itself that a hospital is gone.
+    lenient = {name: each.model_copy(update={"min_sites": 1}) for name, each in consortium.networks.items()}
+    hospitals = {(name, each): f"{name}-{each}" for name in NETWORKS for each in PROFILE.hospitals}
+    with NetworkHosts.create(HUB, *NETWORKS, *hospitals.values()) as hosts, hosts[HUB].entered():
+        placed = Hosts(
+            hub=convert_host(hosts[HUB]),
+            networks={name: convert_host(hosts[name]) for name in NETWORKS},
+            hospitals={names: convert_host(hosts[name]) for names, name in hospitals.items()},
         )
-        with hosts[HUB].entered():
-            job = LocalDeployment(layout, proxy=True, hosts=demo_hosts, console=Console(file=log))
-        try:
-            ended = executor.submit(
-                _on, hosts[HUB], partial(run_demo, TINY, DemoOptions(tmp_path / "models"), job)
-            )
-            yield Run(hosts, job, layout, ended)
-        finally:
-            job.hub.close()
+        addresses = HubAddresses.allocate(placed.hub, proxy=True)
+        with contain_processes(), closing(LocalHub(layout, addresses)) as hub:
+            hub.start()
+            consortium = replace(consortium, networks=lenient)
+            yield Run(hosts, DeployedConsortium.start(consortium, hub, placed, Console(), {}), hub)
+
+
+def convert_host(host: network_hosts.Host) -> Host:
+    return Host(host.address, (sys.executable, "-P", "-m", network_hosts.__name__, host.namespace_file))
 
 
 def test_task_completes_despite_network_partitions(run: Run) -> None:
-    hosts = run.hosts
-    run.allow_missing_sites()
-    run.until(lambda: run.round().get("phase") == "training", "the training")
-    network, hospital = run.network_that_proposes_and_votes(), TINY.hospitals[-1]
-    host = host_name(network, hospital)
+    hosts, victim = run.hosts, f"{NORTH}-{HOSPITAL}"
+    with hold_site(run.read_site_file(NORTH)) as is_held:
+        assert run.consortium.create_task() == TASK
+        run.until(is_held, f"{victim} to train")
+        hosts.cut(victim)
+    run.until(lambda: run.has_sealed(SOUTH), f"{SOUTH} to propose")
 
-    run.until(run.site_file(network, hospital, "progress.json").exists, f"{host} to be at work")
-    hosts.cut(host)
-    run.until(lambda: run.find_proposal(network) is not None, f"{network} to propose without {host}")
-    report = json.loads(run.artifact(run.find_proposal(network)["report_digest"]).read_bytes())
-    assert (report["sites"], report["sites_left_out"]) == (len(TINY.hospitals) - 1, {hospital: "no reply"})
-    hosts.heal(host)
+    with hold_site(run.read_site_file(SOUTH)) as is_held:
+        run.until(is_held, f"{SOUTH} to evaluate")
+        complaints = {name: run.count_in_log(name, CONNECTION_FAILED) for name in NETWORKS}
+        hosts.cut(HUB)
+    report = run.wait_for_report(NORTH, 1)
+    assert (report["sites"], report["sites_left_out"]) == (1, {HOSPITAL: "no reply"})
+    assert run.read_round(1).phase is Phase.COMMITTING
 
-    run.until(run.is_evaluating, "a hospital to evaluate")
-    assert run.round()["phase"] == "committing"
-    complaints = {name: run.node_log(name).count(CONNECTION_FAILED) for name in NETWORK_NAMES}
-    hosts.cut(HUB)
-    for name, before in complaints.items():
-        run.until(
-            lambda name=name, before=before: run.node_log(name).count(CONNECTION_FAILED) > before,
-            f"{name} to notice",
-        )
+    hosts.heal(victim)
+    run.until(
+        lambda: all(run.count_in_log(name, CONNECTION_FAILED) > complaints[name] for name in NETWORKS),
+        "the nodes to notice",
+    )
+    run.until(lambda: hosts.has_caught_up(victim) and run.has_all_hospitals(NORTH), f"{victim} to be back")
     hosts.heal(HUB)
+    report = run.wait_for_report(NORTH, 2)
+    assert (report["sites"], report["sites_left_out"]) == (2, {})
 
-    ended = run.ended.result(END_S)
-    (closed,) = ended.rounds
-    assert closed.phase.label == "final"
-    assert sum(ended.points.values()) <= ROUND_POINTS
-    assert not closed.faults
-    assert run.collegium("hub", "projection")["block"] > 0
-    run.until(lambda: hosts.has_caught_up(host), f"{host} to have caught up")
-    run.job.hub.supervisor.check()
-    assert not any(RESTARTED in run.node_log(name) for name in NETWORK_NAMES)
-
-
-def host_name(network: str, hospital: str) -> str:
-    return f"{network}-{hospital}"
-
-
-def _host(host: network_hosts.Host) -> Host:
-    """Convert a namespace host to the demo's ``Host``."""
-    return Host(host.address, ("nsenter", f"--net={host.namespace_file}", "--"))
-
-
-def _on(host: network_hosts.Host, work: Callable[[], DemoReport]) -> DemoReport:
-    with host.entered():
-        return work()
+    first, _ = run.consortium.follow_rounds(TASK)
+    assert first.phase is Phase.FINAL
+    run.hub.run_command(*run.hub.verify_arguments(TASK))
+    for closed in run.hub.client.rounds(TASK):
+        assert sum(each.points for each in closed.points) <= ROUND_POINTS
+        assert not closed.faults
+    assert run.hub.run_command("hub", "projection")["block"] > 0
+    run.hub.supervisor.check()
+    assert not any(run.count_in_log(name, RESTARTED) for name in NETWORKS)

@@ -22,7 +22,6 @@ from deploy.consortium.deployed.ports import reserve_port
 from tests.support.local_policies import ANY_TASK, approve_if_open, policy_fields
 from tests.support.local_world import COMMAND, LocalWorld
 from tests.support.processes import read_command_line
-from tier_local.common.report import Progress
 from tier_local.nvflare.admin_session import admin_session
 from tier_local.nvflare.provisioning.hospital import HospitalSettings
 from tier_local.nvflare.provisioning.kit import Kit
@@ -135,11 +134,6 @@ class Federation:
         with admin_session(self.admin) as session:
             return sorted(client.name for client in session.get_connected_client_list())
 
-    def read_progress(self, site: str) -> Progress | None:
-        """Return the progress of a hospital's latest job, or None before its first."""
-        file = self.site_file(site).progress_file
-        return Progress.model_validate_json(file.read_bytes()) if file.exists() else None
-
     def find_job_process(self, name: str) -> int:
         """Return the process in which a kit runs its newest job."""
         return max(self.list_job_processes(name), key=psutil.Process.create_time).pid
@@ -226,15 +220,10 @@ def provision_locally(folder: Path, network: str, host: str, port: int, sites: S
         issue_kit(folder / "ca", network, name, folder / subfolder)
 
 
-def provision(
-    world: LocalWorld,
-    sites: tuple[str, ...] = SITES,
-    threads: int = 1,
-    server_host: str = "localhost",
-) -> Federation:
+def provision(world: LocalWorld, sites: tuple[str, ...] = SITES, threads: int = 1) -> Federation:
     """Provision all kits locally, and write each hospital's site file."""
     folder = world.folder / "federation"
-    provision_locally(folder, NETWORK, server_host, reserve_port(), sites)
+    provision_locally(folder, NETWORK, "localhost", reserve_port(), sites)
     kits = {name: Kit.load(folder / name) for name in ("server", *sites, "admin")}
     for site in sites:
         hospital = HospitalSettings(

@@ -8,6 +8,9 @@ The namespaces are anonymous. This process holds them open, and the kernel remov
 and the last process inside it have exited.
 
 Needs Linux, root and ``ip`` (iproute2); ``unavailable_reason`` says what is missing.
+
+``python -m tests.support.network_hosts NAMESPACE_FILE COMMAND…`` runs a command on a host. Unlike
+``nsenter``, it can be started as a fork, and then runs a Python command in place.
 """
 
 import ctypes
@@ -21,6 +24,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+
+from collegium.common.system import forking
 
 _CLONE_NEWNET = 0x40000000
 _THIS_THREADS_NAMESPACE = "/proc/thread-self/ns/net"
@@ -40,7 +45,7 @@ class Host:
 
     @property
     def namespace_file(self) -> str:
-        """The path for ``nsenter --net=FILE``, valid while this process lives."""
+        """The path of the namespace, valid while this process lives."""
         return _path(self.namespace)
 
     @contextmanager
@@ -232,3 +237,7 @@ def _enter(namespace: int) -> None:
 
 
 _C_LIBRARY = ctypes.CDLL(None, use_errno=True)
+
+if __name__ == "__main__":
+    _enter(os.open(sys.argv[1], os.O_RDONLY | os.O_CLOEXEC))
+    forking.execute([shutil.which(sys.argv[2]) or sys.argv[2], *sys.argv[3:]], os.environ)
