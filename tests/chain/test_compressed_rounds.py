@@ -116,10 +116,8 @@ class Consortium:
         signer = KeySigner(
             address, SigningKey(scripted.nodes[address].key), scripted.deployment.rounds_domain
         )
-        chain, fetched_bytes = (
-            JsonRpcChainView(scripted.anvil.rpc_url, scripted.deployment),
-            self.fetched_bytes,
-        )
+        chain = JsonRpcChainView(scripted.anvil.rpc_url, scripted.deployment)
+        fetched_bytes = self.fetched_bytes
 
         class CountingStore(HttpStore):
             def download(self, digest: str, file: Path, max_bytes: int) -> None:

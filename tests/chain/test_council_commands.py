@@ -228,10 +228,5 @@ def test_commands_in_the_council_guide_work(consortium: ChainConsortium) -> None
         Path(name).rename(there)
     for line in re.findall(r"^collegium (.*)", page.partition("## Act without the hub")[2], re.MULTILINE):
         run(line.replace("$NODE", next(iter(consortium.nodes))), "yes\n")
-    assert (
-        consortium.views.task(task).is_paused,
-        consortium.views.read(int, "Treasury", "fundedOf", task),
-    ) == (
-        True,
-        POOL,
-    )
+    assert consortium.views.task(task).is_paused
+    assert consortium.views.read(int, "Treasury", "fundedOf", task) == POOL

@@ -113,10 +113,8 @@ def test_nonce_used_by_another_transaction_raises(consortium: ChainConsortium) -
 def test_reverted_transaction_has_a_failed_receipt(
     consortium: ChainConsortium, paused_mining: Callable[[], None]
 ) -> None:
-    call, nonce = (
-        ExecuteAction(consortium.sign_action(CreateTask(terms=DEFAULT_TERMS))),
-        consortium.lane.next_nonce(),
-    )
+    call = ExecuteAction(consortium.sign_action(CreateTask(terms=DEFAULT_TERMS)))
+    nonce = consortium.lane.next_nonce()
     # Both pass gas estimation; the second reverts because the action is already executed.
     both = [sign_call(consortium.lane, call, nonce + n) for n in range(2)]
     for transaction in both:

@@ -115,10 +115,8 @@ def test_history_with_every_kind_of_event_verifies(history: ChainHistory, honest
 
 
 def test_gate_other_than_the_treasury_counts_as_unchecked(history: ChainHistory) -> None:
-    consortium, without = (
-        history.consortium,
-        history.consortium.deployment.model_copy(update={"treasury": None}),
-    )
+    consortium = history.consortium
+    without = consortium.deployment.model_copy(update={"treasury": None})
     verdict = verify_task(
         [consortium.anvil.rpc_url],
         FolderArtifactSource(consortium.artifacts.folder),

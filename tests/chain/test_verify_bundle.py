@@ -132,10 +132,8 @@ def test_a_bundle_is_checked_without_the_hub(case: BundleCase) -> None:
 
 
 def test_a_changed_or_missing_adapter_is_wrong(case: BundleCase) -> None:
-    files, name = (
-        case.files,
-        evidence.artifact_name(case.consortium.views.round(1, 1).proposals[0].adapter_digest),
-    )
+    files = case.files
+    name = evidence.artifact_name(case.consortium.views.round(1, 1).proposals[0].adapter_digest)
     code, output = case.verify(zipped(files | {name: files[name][:-1] + b"\x01"}))
     assert code == 1
     assert re.search("WRONG: round 1:.*digest.*accepted adapter", output)
