@@ -44,7 +44,7 @@ CASE_DEADLINE_S = 240.0
 """Generous, because a step that takes seconds can take minutes on a busy machine."""
 DEEPEST_REORGANISATION = 14
 """Deeper than any test's reorganisation, and than the hub's confirmation depth."""
-TICK_S = 0.02
+TICK_S = 0.03
 RESEND_AFTER_S = 1.0
 """The delay after which a node resends a message, in tests that enable resending."""
 REBROADCAST_S = 5
@@ -56,12 +56,14 @@ _PROCESSES.set_forkserver_preload(
     [
         "pytest",
         "tests.faults.killable",
-        "orchestrator.chain.lane",
-        "orchestrator.chain.reader",
-        "orchestrator.chain.rpc_health.service",
+        "anyio._backends._asyncio",
+        "coincurve",
+        "eth_hash.backends.pycryptodome",
         "psycopg",
         "sqlalchemy.dialects.postgresql.psycopg",
         "sqlalchemy.dialects.sqlite",
+        "uvicorn.protocols.http.auto",
+        "uvloop",
     ]
 )
 

@@ -21,7 +21,7 @@ from typing import Any, Literal
 
 import uvicorn
 from sqlalchemy import Connection, Engine, event
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import Session, configure_mappers
 
 import orchestrator.app  # noqa: F401 (imported once, before the children are forked)
 from deploy.hub.superlink_client import SuperLinkRuns
@@ -33,7 +33,7 @@ from orchestrator.worker import loop as worker
 _WRITE = re.compile(r"\s*(?:INSERT INTO|UPDATE|DELETE FROM)\s+\"?(\w+)", re.IGNORECASE)
 _NOT_COUNTED = re.compile("lease|rpc_endpoint_health")
 """Tables written on a timer (lease renewals, RPC health checks), which are not steps of a round."""
-MAX_BACKOFF_S = 0.1
+MAX_BACKOFF_S = 0.03
 """The worker's maximum backoff after a failure; much shorter than in production."""
 _READ_ONLY_CALLS = re.compile(
     "[lf]?stat(vfs)?|fspath|scandir|listdir|getpid|urandom|fileno|isatty|tell|seek|read.*"
@@ -41,6 +41,9 @@ _READ_ONLY_CALLS = re.compile(
 
 
 Step = Literal["commit", "file"]
+
+# Once in the fork server, instead of in every child.
+configure_mappers()
 
 
 @dataclass(frozen=True)

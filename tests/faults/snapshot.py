@@ -21,7 +21,7 @@ from orchestrator.settings import Settings
 from orchestrator.worker.loop import build_worker
 from tests.chain.consortium import RELAYER_KEY, ChainConsortium, write_key
 from tests.faults.chain import Chain, snapshot_chain
-from tests.faults.hub import DEEPEST_REORGANISATION, PHASES, ROUND, TASK, Hub, eventually
+from tests.faults.hub import DEEPEST_REORGANISATION, PHASES, ROUND, TASK, TICK_S, Hub, eventually
 from tests.support.databases import all_rows, new_database
 from tests.support.postgresql import PostgresqlServer
 
@@ -264,7 +264,7 @@ def initial_snapshot(
             "COLLEGIUM_RPC_URL": anvil.rpc_url,
             "COLLEGIUM_DEPLOYMENT_FILE": str(folder / "deployment.json"),
             "COLLEGIUM_RELAYER_KEY_FILE": str(write_key(folder / "relayer", RELAYER_KEY)),
-            "COLLEGIUM_POLL_S": "0.01",
+            "COLLEGIUM_POLL_S": str(TICK_S),
             "COLLEGIUM_CONFIRMATIONS": "12",
         }
         database = connect_database(url)

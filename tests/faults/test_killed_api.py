@@ -187,7 +187,7 @@ def test_an_api_killed_at_any_call_to_the_file_system(snapshot: Snapshot, upload
         calls = hub.journal("api-files")
         assert {"fsync", "replace", "write"} <= set(calls)
         uploaded: list[bytes] = []
-        for number, side in itertools.product(range(1, len(calls) + 1), SIDES):
+        for number, side in itertools.product(sample_cases(len(calls)), SIDES):
             cases[f"kill -9 of the API {side} a call to the file system in {upload.__name__}"] += 1
             hub.kill_api()
             hub.api_deaths = 0

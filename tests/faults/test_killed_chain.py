@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from orchestrator.tasks.tables import WaitRecord
 from tests.faults.chain import KillableChain, killable_chain
 from tests.faults.hub import PHASES, REBROADCAST_S, RESEND_AFTER_S, Hub, eventually
 from tests.faults.sampling import sample_variants
@@ -78,6 +79,11 @@ def lose_blocks(snapshot: Snapshot, blocks: int) -> None:
         finish(snapshot, hub)
 
 
+def count_failures(hub: Hub) -> int:
+    """Return how many of the worker's iterations have failed."""
+    return (hub.folder / "worker.log").read_text().count(TRIES_AGAIN)
+
+
 def test_chain_is_temporarily_down(snapshot: Snapshot) -> None:
     chain = as_killable(snapshot)
     with snapshot.case(f"kill -9 of the chain, gone for a while, {snapshot.phase}") as hub:
@@ -85,12 +91,13 @@ def test_chain_is_temporarily_down(snapshot: Snapshot) -> None:
         eventually(hub.is_up_to_date)
         state = chain.save(hub.folder)
         chain.kill()
-        eventually(lambda: TRIES_AGAIN in (hub.folder / "worker.log").read_text())
+        eventually(lambda: count_failures(hub))
         # The API goes on without the chain.
         hub.act()
         assert hub.sent or snapshot.phase == "opening"
-        commits = hub.commits()
-        eventually(lambda: (hub.folder / "worker.log").read_text().count(TRIES_AGAIN) >= 3)
-        assert hub.commits() == commits
+        commits, failures = hub.commits(), count_failures(hub)
+        eventually(lambda: count_failures(hub) >= failures + 2)
+        # The worker only records that the task waits.
+        assert all(WaitRecord.__tablename__ in tables for tables in hub.journal("commits")[commits:])
         chain.start(state)
         finish(snapshot, hub)

@@ -37,7 +37,9 @@ def test_every_request_fails_once(initial: Snapshot, fault: Fault) -> None:
         running_provider(initial.chain.anvil.rpc_url, fault=fault) as rpc,
         initial.case(f"RPC, every request once: {fault}", rpc_url=rpc.url) as hub,
     ):
-        hub.rpc_timeout_s = TIMEOUT_S if fault is Fault.SILENCE else None
+        if fault is Fault.SILENCE:
+            # This round mostly waits for timeouts, so polling faster would only cost CPU time.
+            hub.rpc_timeout_s, hub.tick_s = TIMEOUT_S, TIMEOUT_S / 3
         hub.start_worker()
         hub.play(lambda: hub.phase() in CLOSED, ROUND_DEADLINE_S)
         hub.play_to_the_end()
