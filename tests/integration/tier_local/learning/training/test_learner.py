@@ -151,7 +151,7 @@ def test_changed_file_is_detected_despite_the_cached_digest(tmp_path: Path, name
     content = bytearray(file.read_bytes())
     content[-2] ^= 1
     file.write_bytes(content)
-    with pytest.raises(InvalidInputError, match=r"was changed: .*delete.*model add"):
+    with pytest.raises(InvalidInputError, match=r"was changed: .*delete.*fetch-model"):
         model_cache.find(wanted, tmp_path / "cache")
 
 

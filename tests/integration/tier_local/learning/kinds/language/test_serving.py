@@ -28,6 +28,9 @@ GUIDE = (REPOSITORY / "docs" / "how-to" / "serve.md").read_text()
 EXPORT, SERVE = map(shlex.split, re.findall(r"```sh\n(.*?)```", GUIDE, re.DOTALL))
 (REQUEST,) = re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL)
 TEXTS = ["aaaa", "bbbb", "cccc"]
+CASES = {"chat": ("chat", ["Rest.", "Tea.", "Sleep."]), "several tokens": ("choices", ["no", "yes", "maybe"])}
+if os.environ.get("COLLEGIUM_DEEP") == "1":
+    CASES["one token"] = ("choices", ["x", "y", "z"])
 
 
 def train(folder: Path, completions: list[str], **data: object) -> collegium.Run:
@@ -74,15 +77,7 @@ def serve(folder: Path) -> Iterator[str]:
             server.kill()
 
 
-@pytest.mark.parametrize(
-    ("kind", "completions"),
-    [
-        ("chat", ["Rest.", "Tea.", "Sleep."]),
-        ("choices", ["x", "y", "z"]),
-        ("choices", ["no", "yes", "maybe"]),
-    ],
-    ids=["chat", "one token", "several tokens"],
-)
+@pytest.mark.parametrize(("kind", "completions"), CASES.values(), ids=CASES)
 def test_the_server_responds_as_predict_does(
     kind: str, completions: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
