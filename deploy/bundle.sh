@@ -19,11 +19,14 @@ trap 'rm -rf "$work"' EXIT
 bundle=$work/bundle
 "$python" -m venv "$work/venv"
 # Not `pip download`: some dependencies are published only as source, and building them needs the internet.
-"$work/venv/bin/pip" wheel -c constraints.txt --wheel-dir "$bundle/wheels" pip "${wheel}[${role/hospital/hospital,nf4}]"
+# Without --use-pep517, Debian 12's pip cannot build them.
+"$work/venv/bin/pip" wheel --use-pep517 -c constraints.txt --wheel-dir "$bundle/wheels" \
+  pip uv "${wheel}[${role/hospital/hospital,nf4}]"
 
 if [[ -n $model ]]; then
   echo "Fetching and testing $model ..."
-  "$work/venv/bin/pip" install --quiet --no-index --no-deps --no-compile "$bundle"/wheels/*.whl
+  "$work/venv/bin/pip" install --quiet --no-index "$bundle"/wheels/uv-*.whl
+  "$work/venv/bin/uv" pip install --quiet --no-config --no-cache --no-index --no-deps --python "$work/venv" "$bundle"/wheels/*.whl
   if [[ -d $model ]]; then source=(folder:model --folder "$model"); else source=("$model"); fi
   "$work/venv/bin/collegium" hospital fetch-model --source "${source[@]}" --model-cache "$work/cache"
   mkdir "$bundle/models"

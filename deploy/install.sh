@@ -37,10 +37,7 @@ install_from_source() {
   rm -rf build
   local packages=(".[$role]")
   [[ $role != hospital ]] || packages=(--torch ".[hospital,nf4]")
-  # The services cannot save bytecode. Links into uv's cache could have modes that keep them from reading.
-  UV_COMPILE_BYTECODE=1 UV_NO_CACHE=1 "$prefix/bin/python" -I deploy/install_packages.py "${packages[@]}"
-  # uv leaves this file writable by every user.
-  rm -f "$prefix/.lock"
+  "$prefix/bin/python" -I deploy/install_packages.py "${packages[@]}"
 }
 
 install_from_bundle() {
@@ -51,12 +48,12 @@ install_from_bundle() {
   local target
   target="$role $("$python" -I -c 'import sysconfig; print(sysconfig.get_config_var("SOABI"))')"
   [[ $target == "$(< TARGET)" ]] || fail "the bundle is for '$(< TARGET)', not for '$target': build another"
-  # Debian's Python has no pip of its own, so pip runs from its wheel.
+  # Debian's Python has no pip of its own, so pip runs from its wheel. It installs uv, which is faster.
   [[ -x $prefix/bin/python ]] || "$python" -I -m venv --without-pip "$prefix"
-  local pip=("$prefix/bin/python" "$(echo wheels/pip-*.whl)/pip" --isolated install --no-index --no-deps)
-  "${pip[@]}" wheels/*.whl
+  "$prefix/bin/python" "$(echo wheels/pip-*.whl)/pip" --isolated install --quiet --no-index --force-reinstall wheels/uv-*.whl
   # Two builds of Collegium can have the same version number.
-  "${pip[@]}" --force-reinstall wheels/collegium-*.whl
+  "$prefix/bin/uv" pip install --quiet --no-config --no-index --no-deps --python "$prefix" \
+    --reinstall-package collegium wheels/*.whl
   if [[ -d models ]]; then
     local model
     model=$(echo models/*)
@@ -107,7 +104,11 @@ if [[ $role == hub && ! -x /usr/sbin/nginx ]]; then
   # The hub runs its own nginx. Debian's would serve a default page on port 80.
   systemctl disable --now nginx || echo "warning: could not disable Debian's nginx service" >&2
 fi
+# The services cannot save bytecode. Links into uv's cache could have modes that keep them from reading.
+export UV_COMPILE_BYTECODE=1 UV_NO_CACHE=1
 if [[ -d $here/wheels ]]; then install_from_bundle; else install_from_source; fi
+# uv leaves this file writable by every user.
+rm -f "$prefix/.lock"
 ln -sf "$prefix/bin/collegium" /usr/local/bin/
 [[ $* != *--builtin-chain* ]] || install_anvil
 [[ $* != *--postgresql* ]] || create_database
