@@ -8,6 +8,7 @@ import re
 import shutil
 import ssl
 import subprocess
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -21,14 +22,13 @@ from tests.chain.anvil import Anvil, start_anvil
 from tests.deploy.machines import Machine, machines, run_together
 from tests.deploy.pages import Page
 from tests.support.certificates import self_signed
-from tests.support.flower_rig import until
 from tests.support.network_hosts import NetworkHosts
 
 MEMBERS = ("ADA", "BEN", "EVA")
 NETWORK_PAGE = Page("deploy-network.md")
-WAIT_S = 300.0
 CERTIFICATE = "certificate.pem"
 """The self-signed certificate of the chain's RPC endpoint."""
+_POLL_INTERVAL_S = 1.0
 _ADDRESS = r"0x[0-9a-fA-F]{40}"
 _NEW_CLUSTER = """
 rm -rf /etc/postgresql/* /var/lib/postgresql/*
@@ -47,6 +47,14 @@ http {{
     }}
 }}
 """
+
+
+def until(condition: Callable[[], object], what: str, timeout_s: float = 300.0) -> None:
+    """Wait for a condition. Polls slowly, because each poll may start a command or a container."""
+    give_up_s = time.monotonic() + timeout_s
+    while not condition():
+        assert time.monotonic() < give_up_s, f"waited {timeout_s:.0f} s for {what}"
+        time.sleep(_POLL_INTERVAL_S)
 
 
 @dataclass
@@ -94,7 +102,7 @@ class Consortium:
             return response.is_success and not response.json()["warnings"] and self._listens(8000)
 
         try:
-            until(is_ready, WAIT_S, "the hub")
+            until(is_ready, "the hub")
         except AssertionError as error:
             raise AssertionError(self.hub.attempt("journalctl -n 80; collegium hub doctor")[1]) from error
 
@@ -161,8 +169,10 @@ def _chain(folder: Path, hosts: NetworkHosts) -> Iterator[Anvil]:
 
 def _set_up_hub(deployed: Consortium, settings: dict[str, object]) -> None:
     page, hub, council = deployed.page, deployed.hub, deployed.machines["council"]
+    # The step counts for each member, but their shared machine needs it only once.
+    (install,) = {page["member installs"] for _ in MEMBERS}
+    council.follow(install)
     for member in MEMBERS:
-        council.follow(page["member installs"])
         key = council.follow(page["member makes a key"], HOME=f"/root/{member}")
         (hub.variables[member],) = re.findall(_ADDRESS, key)
     hub.run(_NEW_CLUSTER)

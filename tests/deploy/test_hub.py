@@ -13,11 +13,10 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from contracts.digests import sha256_digest
 from contracts.protocol.deployment import Deployment
 from orchestrator.dashboard.assets import VENDOR_FILES
-from tests.deploy.consortium import WAIT_S, Consortium, consortium
+from tests.deploy.consortium import Consortium, consortium, until
 from tests.deploy.pages import Page
 from tests.integration.orchestrator.governance.test_enrolment import ACCOUNT, statement
 from tests.support.backup_keys import RECIPIENT
-from tests.support.flower_rig import until
 
 pytestmark = pytest.mark.timeout(1800)
 
@@ -115,7 +114,7 @@ def test_admitted_networks_flower_key_is_registered_automatically(deployed: Cons
     digest = deployed.cli_json("admin approve 1")["action"]
     assert registered(deployed) == 0
     deployed.sign(digest)
-    until(lambda: registered(deployed) == 1, WAIT_S, "the Flower key")
+    until(lambda: registered(deployed) == 1, "the Flower key")
     assert [node["node"] for node in deployed.cli_json("api list_nodes")["items"]] == [ACCOUNT]
 
 
@@ -131,10 +130,10 @@ def test_old_backup_restores_on_an_empty_machine(deployed: Consortium) -> None:
     )
     rows = deployed.cli_json("audit verify")["rows"]
     until(
-        lambda: deployed.cli_json("audit verify")["anchored_rows"] >= rows,
-        WAIT_S,
+        lambda: deployed.request("GET", "/v1/audit/state").json()["anchored_rows"] >= rows,
         "an anchor behind the backup",
     )
+    assert deployed.cli_json("audit verify")["anchored_rows"] >= rows
 
     hub.run(
         "systemctl stop 'collegium-*'\n"
@@ -144,12 +143,8 @@ def test_old_backup_restores_on_an_empty_machine(deployed: Consortium) -> None:
     )
     hub.run(BACKUP_PAGE["restore"])
     deployed.wait_until_ready()
-    until(
-        lambda: len(deployed.request("GET", "/v1/nodes").json()["items"]) == 2,
-        WAIT_S,
-        "what the backup lacks",
-    )
-    until(lambda: registered(deployed) == 1, WAIT_S, "the Flower key")
+    until(lambda: len(deployed.request("GET", "/v1/nodes").json()["items"]) == 2, "what the backup lacks")
+    until(lambda: registered(deployed) == 1, "the Flower key")
     assert deployed.request("GET", path).content == ARTIFACT
     assert hub.file("/etc/collegium/tls/ca.pem").read_bytes() == ca_certificate
     code, output = hub.attempt("collegium audit verify")
@@ -168,7 +163,7 @@ def test_an_upgrade_loses_nothing(deployed: Consortium) -> None:
 
 def test_foreground_supervisor_restarts_components_and_leaves_no_orphans(deployed: Consortium) -> None:
     deployed.hub.run("collegium hub stop")
-    until(lambda: not parts(deployed), WAIT_S, "the units' end")
+    until(lambda: not parts(deployed), "the units' end")
     started = deployed.hub.start(
         f"exec > /var/log/collegium-hub.log 2>&1\n{deployed.page['start without systemd']}"
     )
@@ -184,13 +179,13 @@ def test_foreground_supervisor_restarts_components_and_leaves_no_orphans(deploye
     assert len(before) == len(markers)
     for pid in before:
         psutil.Process(pid).kill()
-    until(lambda: not parts(deployed).keys() & before, WAIT_S, "their end")
+    until(lambda: not parts(deployed).keys() & before, "their end")
     deployed.wait_until_ready()
     findings(deployed)
 
     (supervisor,) = (pid for pid, line in parts(deployed).items() if re.match(r"/opt/.* hub start$", line))
     psutil.Process(supervisor).kill()
-    until(lambda: not parts(deployed), WAIT_S, "the end of every part")
+    until(lambda: not parts(deployed), "the end of every part")
     started.communicate()
 
 

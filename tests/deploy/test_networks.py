@@ -23,11 +23,10 @@ import collegium
 from contracts.digests import file_digest
 from contracts.versions import NODE_MESSAGES, SITE_MESSAGES
 from deploy.demo import random_llama, toy_data
-from tests.deploy.consortium import CERTIFICATE, NETWORK_PAGE, WAIT_S, Consortium, consortium
+from tests.deploy.consortium import CERTIFICATE, NETWORK_PAGE, Consortium, consortium, until
 from tests.deploy.machines import SOURCES, Machine, boot, run_together
 from tests.deploy.pages import Page, commands_in
 from tests.support.backup_keys import IDENTITY, RECIPIENT
-from tests.support.flower_rig import until
 from tests.support.tinyproxy import CREDENTIALS
 
 pytestmark = pytest.mark.timeout(3600)
@@ -47,6 +46,11 @@ def step(name: str, network: str) -> str:
         if network == DIRECT
         else text.replace("--group 1", "--group 2").replace("--site", "--server-port 443 --site")
     )
+
+
+def shorten(commands: str) -> str:
+    """Reduce the guide's task to one round. The pilot runs several."""
+    return commands.replace("--rounds 3", "--rounds 1")
 
 
 def at_both(job: Callable[[str], object]) -> None:
@@ -109,12 +113,6 @@ def set_up_node(deployed: Consortium, folder: Path, network: str) -> str:
     return node.follow(commands, COLLEGIUM_CA_FILE="/root/chain.pem")
 
 
-def install_from_source(deployed: Consortium) -> None:
-    provide_model(hospital := deployed.machines[f"{DIRECT}-site"])
-    hospital.follow(INSTALL_HOSPITAL)
-    hospital.variables["MODEL"] = MODEL
-
-
 def install_from_bundle(deployed: Consortium) -> None:
     builder, hospital = deployed.machines["proxy"], deployed.machines[f"{PROXIED}-site"]
     provide_model(builder)
@@ -124,6 +122,19 @@ def install_from_bundle(deployed: Consortium) -> None:
     assert hospital.attempt(OFFLINE_PAGE["install"])[0] == 2
     planted.unlink()
     hospital.variables["MODEL"] = find(r"--model (\S+)", hospital.run(OFFLINE_PAGE["install"]))
+
+
+def install_from_source(deployed: Consortium) -> None:
+    provide_model(hospital := deployed.machines[f"{DIRECT}-site"])
+    hospital.copy_packages(deployed.machines[f"{PROXIED}-site"])
+    hospital.follow(INSTALL_HOSPITAL)
+    hospital.variables["MODEL"] = MODEL
+
+
+def install_hospitals(deployed: Consortium) -> None:
+    """Install one after the other, so that the packages are compiled only once: that takes minutes."""
+    install_from_bundle(deployed)
+    install_from_source(deployed)
 
 
 def set_up_hospital(deployed: Consortium, network: str) -> None:
@@ -151,14 +162,14 @@ def approve_at_hospital(deployed: Consortium, network: str) -> None:
     def is_offered() -> bool:
         return any(each["state"] == "offered" for each in run_json(hospital, "hospital tasks")["items"])
 
-    until(is_offered, WAIT_S, "the offer")
+    until(is_offered, "the offer")
     hospital.follow(NETWORK_PAGE["hospital approves"], typed="yes\n")
 
 
 def run_task(deployed: Consortium, task: int) -> list[Any]:
     """Approve a task at both nodes, wait for its end, and return its rounds."""
     path = f"/v1/tasks/{task}"
-    until(lambda: deployed.request("GET", path).is_success, WAIT_S, "the task")
+    until(lambda: deployed.request("GET", path).is_success, "the task")
 
     def approve(network: str) -> None:
         wait_until_ready(node := deployed.machines[network])
@@ -169,7 +180,7 @@ def run_task(deployed: Consortium, task: int) -> list[Any]:
         return bool(state["rounds_played"] == state["terms"]["rounds"] or state.get("is_stopped_early"))
 
     at_both(approve)
-    until(is_over, TASK_TIMEOUT_S, "the last round")
+    until(is_over, "the last round", TASK_TIMEOUT_S)
     rounds: list[Any] = deployed.request("GET", f"{path}/rounds").json()["items"]
     assert (rounds[0]["phase"], len(rounds[0]["proposals"]), rounds[0]["faults"]) == ("final", 2, [])
     return rounds
@@ -180,8 +191,7 @@ def deployed(namespaces: None, tmp_path_factory: pytest.TempPathFactory) -> Iter
     folder, sites = tmp_path_factory.mktemp("networks"), [f"{network}-site" for network in NETWORKS]
     NETWORK_PAGE.commands_run = 0
     toy_data.build(1, folder / "records", NETWORKS, 1)
-    installs = install_from_bundle, install_from_source
-    with consortium(folder, "proxy", "author", *NETWORKS, *sites, meanwhile=installs) as created:
+    with consortium(folder, "proxy", "author", *NETWORKS, *sites, meanwhile=[install_hospitals]) as created:
         machines = created.machines
         put_behind_proxy(machines["proxy"], machines[PROXIED], machines[f"{PROXIED}-site"])
         actions = []
@@ -212,7 +222,7 @@ def test_first_model_takes_at_most_40_commands_and_the_waivers(deployed: Consort
     provide_model(author)
     hospital.copy("/root/notes.csv", author)
     deployed.send_profile("admin", author, "/root")
-    deployed.sign(find_action(author.follow(NETWORK_PAGE["task"], MODEL=MODEL)))
+    deployed.sign(find_action(author.follow(shorten(NETWORK_PAGE["task"]), MODEL=MODEL)))
     at_both(partial(waive_at_hospital, deployed))
     at_both(partial(approve_at_hospital, deployed))
     at_both(lambda network: deployed.machines[f"{network}-site"].follow(NETWORK_PAGE["records"]))
@@ -291,7 +301,7 @@ def test_restored_and_upgraded_machines_run_another_task(deployed: Consortium, t
 
         author, create = machines["author"], commands_in(NETWORK_PAGE["task"])[-1]
         author.run("sed -i s/my-task/second-task/ ~/task.toml; rm -r ~/task")
-        deployed.sign(find_action(author.run(create.replace("--rounds 3", "--rounds 1"))))
+        deployed.sign(find_action(author.run(shorten(create))))
         at_both(partial(approve_at_hospital, deployed))
         run_task(deployed, 2)
 

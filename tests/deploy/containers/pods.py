@@ -9,8 +9,9 @@ import yaml
 
 from collegium.common.system.api_settings import DEFAULT_API_PORTS
 from collegium.common.system.settings_file import Machine
+from tests.deploy.consortium import until
 from tests.deploy.containers.podman import Shell
-from tests.deploy.containers.site import settle_bridges, until
+from tests.deploy.containers.site import settle_bridges
 from tests.deploy.pages import Page
 from tests.support.paths import REPOSITORY
 

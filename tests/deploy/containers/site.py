@@ -5,8 +5,6 @@ import re
 import shutil
 import ssl
 import sys
-import time
-from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -15,7 +13,7 @@ import httpx
 
 from deploy.demo import random_llama
 from tests.chain.anvil import Anvil
-from tests.deploy.consortium import MEMBERS, WAIT_S
+from tests.deploy.consortium import MEMBERS, until
 from tests.deploy.containers.podman import Shell
 from tests.deploy.pages import Page
 from tests.support.local_world import draft
@@ -24,16 +22,7 @@ from tier_local.learning.models.model_cache import resolve_source
 PAGE = Page("containers.md")
 COLLEGIUM = Path(sys.executable).with_name("collegium")
 _ADDRESS = r"0x[0-9a-fA-F]{40}"
-_POLL_INTERVAL_S = 1.0
 _ROUND_TIMEOUT_S = 900.0
-
-
-def until(condition: Callable[[], object], what: str, timeout_s: float = WAIT_S) -> None:
-    """Wait for a condition. Polls slowly, because each poll may start a container."""
-    give_up_s = time.monotonic() + timeout_s
-    while not condition():
-        assert time.monotonic() < give_up_s, f"waited {timeout_s:.0f} s for {what}"
-        time.sleep(_POLL_INTERVAL_S)
 
 
 @dataclass(frozen=True)

@@ -14,6 +14,7 @@ import pytest
 
 from contracts.digests import sha256_digest
 from orchestrator.dashboard.assets import VENDOR_FILES
+from tests.deploy.consortium import until
 from tests.deploy.containers.podman import Shell
 from tests.deploy.containers.site import (
     PAGE,
@@ -22,7 +23,6 @@ from tests.deploy.containers.site import (
     assert_sandboxed,
     find_secret_readers,
     settle_bridges,
-    until,
 )
 from tests.support.backup_keys import IDENTITY, RECIPIENT
 from tests.support.local_world import write_records

@@ -19,16 +19,10 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from contracts.digests import file_digest, sha256_digest
 from contracts.protocol.deployment import Deployment
+from tests.deploy.consortium import until
 from tests.deploy.containers.podman import TOOLS, Shell
 from tests.deploy.containers.pods import MANIFESTS, PAGE, Pod
-from tests.deploy.containers.site import (
-    Hub,
-    Site,
-    assert_sandboxed,
-    find_secret_readers,
-    settle_bridges,
-    until,
-)
+from tests.deploy.containers.site import Hub, Site, assert_sandboxed, find_secret_readers, settle_bridges
 from tests.deploy.pages import commands_in
 from tests.integration.orchestrator.governance.test_enrolment import ACCOUNT, statement
 from tests.support.local_world import write_records
