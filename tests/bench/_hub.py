@@ -22,6 +22,7 @@ from tests.support.orchestrator_double_rig import DEPLOYMENT
 
 READY_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 30.0
+_LOG_TAIL_CHARS = 3_000
 
 
 @dataclass(frozen=True)
@@ -48,13 +49,19 @@ class ServedHub:
 def process(
     arguments: Sequence[str | Path], folder: Path, environment: Mapping[str, str] | None = None
 ) -> Iterator["subprocess.Popen[bytes]"]:
-    """Run a subprocess that logs to ``output.log`` in the folder, and stop it on exit."""
+    """Run a subprocess that logs to ``output.log`` in the folder, and stop it on exit.
+
+    An error in the block gets the end of the log as a note, because the folder is temporary.
+    """
     with (folder / "output.log").open("ab") as log:
         running = forking.popen(
             list(map(str, arguments)), env=os.environ | dict(environment or {}), stdout=log, stderr=log
         )
     try:
         yield running
+    except Exception as error:
+        error.add_note((folder / "output.log").read_text(errors="replace")[-_LOG_TAIL_CHARS:])
+        raise
     finally:
         running.send_signal(signal.SIGTERM)
         try:

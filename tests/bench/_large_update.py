@@ -29,10 +29,10 @@ from contracts.adapter.manifest import Manifest, TensorSpec
 from contracts.task import TaskSpec
 from tests.bench import _prepared_site
 from tests.bench._hub import peak_resident_bytes, resident_bytes
-from tests.bench._outer_tier import build_coordinator_environment, upload_adapter, write_node
+from tests.bench._outer_tier import build_coordinator_environment, start_hub, upload_adapter, write_node
 from tests.bench._rows import Row
 from tests.bench._size import TINY
-from tests.bench.chain import PHASE_S, Consortium, set_up, submit_task
+from tests.bench.chain import PHASE_S, Consortium, submit_task
 from tests.support.federation import SITES, Federation, provision
 from tests.support.flower_rig import START_TIMEOUT_S, SUPERLINK, FlowerRig, until
 from tests.support.local_world import LocalWorld
@@ -120,14 +120,13 @@ def rows() -> list[Row]:
 
 
 def _start(stack: ExitStack, folder: Path) -> tuple[Consortium, FlowerRig, list[Federation]]:
-    (flower := folder / "flower").mkdir()
-    hub = set_up(stack, folder, len(SITES_BY_NETWORK), COLLEGIUM_FLOWER_HOME=str(flower / "client-home"))
+    hub = start_hub(stack, folder, len(SITES_BY_NETWORK))
     environment = build_coordinator_environment(hub, folder, str(hub.session.base_url).rstrip("/"))
     federations = [
         _start_federation(stack, LocalWorld(folder / f"network-{number}"), sites)
         for number, sites in enumerate(SITES_BY_NETWORK)
     ]
-    rig = stack.enter_context(FlowerRig.running(flower, environment))
+    rig = stack.enter_context(FlowerRig.running(folder / "flower", environment))
     for (node, member), federation in zip(hub.networks.items(), federations, strict=True):
         file = federation.network_file("network.json")
         hub.policy_digests[node] = build_network_policy(Network.read(file)).digest

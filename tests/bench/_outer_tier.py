@@ -1,6 +1,7 @@
 """Settings and uploads for benchmarks that run a real coordinator and real nodes."""
 
 from collections.abc import Iterable
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -12,10 +13,23 @@ from contracts.digests import file_digest
 from orchestrator.common.clock import SystemClock
 from orchestrator.database import connect_database
 from orchestrator.identity.tokens import TokenService
-from tests.bench.chain import Consortium
+from tests.bench.chain import Consortium, set_up
 from tests.support.node_settings import set_settings
 from tests.support.orchestrator_rig import Network
 from tier_global.flower.bundle import installed_bundle
+
+
+def start_hub(stack: ExitStack, folder: Path, nodes: int) -> Consortium:
+    """Start a hub whose worker uses the SuperLink of a `FlowerRig` in `folder/flower`. Start that later."""
+    (flower := folder / "flower").mkdir()
+    return set_up(
+        stack,
+        folder,
+        nodes,
+        COLLEGIUM_FLOWER_HOME=str(flower / "client-home"),
+        # The worker needs this to write its connection file, which the rig replaces with one without TLS.
+        COLLEGIUM_SUPERLINK_CERTIFICATE_FILE=str(flower / "unused.pem"),
+    )
 
 
 def upload_adapter(hub: Consortium, folder: Path, manifest: Manifest, tensors: Iterable[NamedTensor]) -> str:

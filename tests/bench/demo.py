@@ -38,7 +38,7 @@ _KINDS = {
     "hub_api": r"hub start --only api",
     "chain": r"/anvil ",
     "fork_servers": r"fork server",
-    "demo": r"collegium demo",
+    "demo": r"(collegium|_small_demo) demo",
     "others": "",
 }
 """Each kind of process, and a pattern of its command line. The first match counts."""

@@ -26,10 +26,10 @@ from contracts.adapter.manifest import Manifest, TensorSpec
 from contracts.task import TaskSpec
 from tests.bench import _large_model, _large_update
 from tests.bench._hub import peak_resident_bytes, resident_bytes
-from tests.bench._outer_tier import build_coordinator_environment, upload_adapter, write_node
+from tests.bench._outer_tier import build_coordinator_environment, start_hub, upload_adapter, write_node
 from tests.bench._rows import Row
 from tests.bench._size import TINY
-from tests.bench.chain import Consortium, set_up, submit_task
+from tests.bench.chain import Consortium, submit_task
 from tests.support.flower_rig import START_TIMEOUT_S, SUPERLINK, FlowerRig, until
 from tests.support.task_specs import task_spec
 
@@ -68,9 +68,7 @@ def run() -> Iterator[Row]:
 def _measure_hub() -> list[Row]:
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="collegium-bench-")))
-        (folder / "flower").mkdir()
-        home = str(folder / "flower" / "client-home")
-        hub = set_up(stack, folder, VOTERS, COLLEGIUM_FLOWER_HOME=home)
+        hub = start_hub(stack, folder, VOTERS)
         api_port = hub.session.base_url.port or 0
         coordinator_proxy = stack.enter_context(_counting_proxy(api_port))
         rig = stack.enter_context(
