@@ -1,7 +1,8 @@
 """DP-SGD's sensitivity in every configuration, its agreement with Opacus, and an audit of its ε."""
 
+import os
 import shutil
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -42,12 +43,23 @@ METHODS = {name: {"method": name, **options} for name, options in ADAPTERS.items
     "tokens": LORA | {"trainable_token_indices": "all"},
     "full": {"method": "full"},
 }
-CONFIGURATIONS = [
-    (method, precision, checkpointing)
-    for method in METHODS
-    for precision in (["float32"] if method == "full" else ["float32", "bfloat16", "float16", "nf4"])
-    for checkpointing in ([False] if method == "prefix_tuning" else [False, True])
-]
+IS_DEEP = os.environ.get("COLLEGIUM_DEEP") == "1"
+
+
+def list_configurations() -> Iterator[tuple[str, str, bool]]:
+    """Yield every method in every precision. Checkpointing alternates, and with `DEEP=1` both are tried."""
+    for row, method in enumerate(METHODS):
+        precisions = ["float32"] if method == "full" else ["float32", "bfloat16", "float16", "nf4"]
+        for column, precision in enumerate(precisions):
+            if method == "prefix_tuning":
+                yield method, precision, False
+            elif method == "full" or IS_DEEP:
+                yield from ((method, precision, each) for each in (False, True))
+            else:
+                yield method, precision, (row + column) % 2 == 1
+
+
+CONFIGURATIONS = list(list_configurations())
 
 
 @pytest.fixture(scope="module")

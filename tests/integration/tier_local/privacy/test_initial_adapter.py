@@ -157,6 +157,7 @@ def test_rounding_needs_the_file_once_but_no_consent(table: DraftedTask, site: S
     assert decode_failure(run_request(restored, spec, "evaluate", data)) is None
 
 
+@pytest.mark.usefixtures("forked_kinds")
 def test_a_plugins_kind_is_recomputed_in_the_sandbox_and_once_approved_by_approve(tmp_path: Path) -> None:
     site = Site(tmp_path / "site")
     settings = site.hospital.settings

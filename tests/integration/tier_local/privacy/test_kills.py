@@ -5,7 +5,6 @@ import multiprocessing
 import os
 import random
 import signal
-import subprocess
 import sys
 from pathlib import Path
 from types import FrameType
@@ -13,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from collegium.common.system import forking
 from contracts.digests import sha256_digest
 from tests.support.local_policies import PRIVACY_LIMITS, make_private
 from tests.support.local_world import make_world
@@ -25,7 +25,7 @@ from tier_local.site.policy.budgets import MAX_FREE_RETRIES
 from tier_local.site.policy.egress import EgressEvent, PrivacyEvent, read_rows, verify_log
 
 KILLS = 50
-_SYSTEM_CALLS = (os.write, os.fsync, os.replace, os.urandom)
+_SYSTEM_CALL_IDS = frozenset(map(id, (os.write, os.fsync, os.replace, os.urandom)))
 
 
 def append_digest(file: Path, data: bytes) -> None:
@@ -38,7 +38,7 @@ def attempt(site: TrainingSite, round_number: int, fatal_call: int) -> None:
     calls = itertools.count()
 
     def count_call(_frame: FrameType, _event: str, function: Any) -> None:
-        if any(function is each for each in _SYSTEM_CALLS) and next(calls) == fatal_call:
+        if id(function) in _SYSTEM_CALL_IDS and next(calls) == fatal_call:
             os.kill(os.getpid(), signal.SIGKILL)
 
     sys.setprofile(count_call)
@@ -76,12 +76,12 @@ def run_with_kills(folder: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("forks")
 def test_fifty_kills(tmp_path: Path) -> None:
     # A new process with one thread, from which forking is safe.
-    command = [sys.executable, "-m", "tests.integration.tier_local.privacy.test_kills", tmp_path]
-    subprocess.run(
-        command, cwd=REPOSITORY, env=os.environ | {"OMP_NUM_THREADS": "1"}, check=True, timeout=800
-    )
+    command = [sys.executable, "-m", "tests.integration.tier_local.privacy.test_kills", str(tmp_path)]
+    environment = os.environ | {"OMP_NUM_THREADS": "1", "PYTHONPATH": str(REPOSITORY)}
+    forking.run(command, 800, env=environment).check_returncode()
     noise, released = ((tmp_path / name).read_text().split() for name in ("noise", "released"))
     assert len(noise) == len(set(noise)) > KILLS
     rows = read_rows(tmp_path / "state")

@@ -1,6 +1,8 @@
 """DP-SGD's sensitivity on two Gloo ranks. They are not a site's workers, whose noise cannot be turned off."""
 
 import os
+import sys
+from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from pathlib import Path
 
@@ -8,10 +10,12 @@ import pytest
 import torch
 from accelerate import PartialState
 
+from collegium.common.system import forking
 from contracts.task import TaskSpec
 from tests.integration.tier_local.privacy.test_dp_sgd import (
     CLIP_NORM,
     CONFIGURATIONS,
+    IS_DEEP,
     METHODS,
     make_examples,
     read_gradient,
@@ -26,6 +30,8 @@ from tier_local.learning.training.learner import Learner
 from tier_local.learning.training.parallel import ReplicatedLearner
 
 RANKS = 2
+CASES = CONFIGURATIONS if IS_DEEP else CONFIGURATIONS[::3]
+"""Every method and every precision, with and without checkpointing. `test_dp_sgd` has the others."""
 
 
 def measure_sensitivity(learner: Learner) -> list[float]:
@@ -40,18 +46,12 @@ def measure_sensitivity(learner: Learner) -> list[float]:
     return [float((each - sums[0]).norm()) for each in sums[1:]]
 
 
-def run_rank(rank: int, task: bytes, model_folder: Path, store: Path) -> None:
-    os.environ.update(
-        RANK=str(rank),
-        LOCAL_RANK=str(rank),
-        WORLD_SIZE=str(RANKS),
-        LOCAL_WORLD_SIZE=str(RANKS),
-        GLOO_SOCKET_IFNAME="lo",
-    )
+def run_rank(folder: Path, model_folder: Path) -> None:
+    store = folder / "store"
     PartialState(cpu=True, backend="gloo", init_method=store.as_uri(), timeout=timedelta(minutes=5))
     assert torch.distributed.get_world_size() == RANKS
-    plain = TaskSpec.parse(task)
-    for case in CONFIGURATIONS:
+    plain = TaskSpec.parse((folder / "spec.json").read_bytes())
+    for case in CASES:
         method, precision, checkpointing = case
         training = {
             "gradient_checkpointing": checkpointing,
@@ -71,9 +71,25 @@ def run_rank(rank: int, task: bytes, model_folder: Path, store: Path) -> None:
 
 
 @pytest.mark.slow
-def test_sensitivity_with_ddp(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    # The ranks import this module.
-    monkeypatch.syspath_prepend(REPOSITORY)
+@pytest.mark.usefixtures("forks")
+def test_sensitivity_with_ddp(tmp_path: Path) -> None:
     chat = build_chat_task(tmp_path)
-    arguments = chat.spec.canonical_bytes(), chat.model_folder, tmp_path / "store"
-    torch.multiprocessing.spawn(run_rank, arguments, RANKS, daemon=True)
+    (tmp_path / "spec.json").write_bytes(chat.spec.canonical_bytes())
+    command = [sys.executable, "-m", "tests.integration.tier_local.privacy.test_ranks"]
+    command += [str(tmp_path), str(chat.model_folder)]
+    environment = os.environ | {
+        "PYTHONPATH": str(REPOSITORY),
+        "GLOO_SOCKET_IFNAME": "lo",
+        **dict.fromkeys(("WORLD_SIZE", "LOCAL_WORLD_SIZE"), str(RANKS)),
+    }
+
+    def run(rank: int) -> int:
+        own = environment | dict.fromkeys(("RANK", "LOCAL_RANK"), str(rank))
+        return forking.run(command, 600, env=own).returncode
+
+    with ThreadPoolExecutor() as executor:
+        assert list(executor.map(run, range(RANKS))) == [0] * RANKS
+
+
+if __name__ == "__main__":
+    run_rank(*map(Path, sys.argv[1:]))

@@ -49,6 +49,7 @@ def approved_digest(folders: list[Path]) -> str:
     return NetworkPolicy(sites={policy.site: policy.digest for policy in policies}).digest
 
 
+@pytest.mark.usefixtures("forks")
 def test_a_hospital_that_refuses_is_named_with_its_rule(world: LocalWorld, tmp_path: Path) -> None:
     folders = [give_policy(world, 1), give_policy(world, 2, min_records=25, share_egress_summary=True)]
     out = tmp_path / "out"
