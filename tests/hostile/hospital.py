@@ -7,7 +7,7 @@ import time
 
 from nvflare.fuel.flare_api.flare_api import new_secure_session
 
-from deploy.demo.profile import NETWORK_NAMES, TINY
+from deploy.demo.profile import TINY
 from deploy.node.setup import ADMIN_KIT
 from tests.hostile.attempts import AttemptLog
 from tests.hostile.target import Target
@@ -15,7 +15,7 @@ from tests.support.federation import another_kit, own_listener
 from tier_local.nvflare.provisioning.kit import Kit
 
 NAME = "hostile hospital"
-_ATTACKER_SITE = "hospital-3"
+_ATTACKER_SITE = "hospital-9"
 _WORK_S = 300.0
 
 
@@ -48,7 +48,7 @@ def attack(target: Target, log: AttemptLog, _times: int) -> None:
 
 def _running_job(target: Target) -> tuple[str, str]:
     """Wait for a running job, and return its network and id."""
-    kits = {name: Kit.load(target.layout.network(name) / ADMIN_KIT) for name in NETWORK_NAMES}
+    kits = {each.name: Kit.load(each / ADMIN_KIT) for each in target.layout.network("").iterdir()}
     sessions = {name: new_secure_session(kit.name, str(kit.folder)) for name, kit in kits.items()}
     give_up_s = time.monotonic() + _WORK_S
     try:

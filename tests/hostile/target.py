@@ -46,8 +46,8 @@ class Target:
 
     layout: RunLayout
     hub_url: str
-    output: str
-    """The demo's output up to the time when the hub was ready."""
+    output: str = ""
+    """The output of `collegium demo` up to the time when the hub was ready."""
 
     @property
     def hostile(self) -> str:
