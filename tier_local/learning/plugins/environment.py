@@ -17,6 +17,7 @@ import venv
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import cache
 from glob import glob
 from importlib.metadata import Distribution, distributions
 from itertools import product
@@ -220,7 +221,8 @@ def _list_packages(path: list[str]) -> dict[str, Distribution]:
     return {canonicalize_name(each.name): each for each in reversed(list(distributions(path=path)))}
 
 
-def list_collegium_packages() -> dict[str, Distribution]:
+@cache
+def list_collegium_packages() -> _Packages:
     """Return what every hospital has installed. Whatever else this machine has must be locked."""
     return _find_closure([Requirement("collegium[hospital]")], _list_packages(site.getsitepackages()))
 
