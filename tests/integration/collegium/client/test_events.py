@@ -15,6 +15,7 @@ import pytest
 from collegium.client.api import Client
 from collegium.client.events import Event, EventStream
 from collegium.common.hub_errors import HubRejectedError, HubUnavailableError
+from collegium.common.system import forking
 from contracts.api.identity import Role
 from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.common.clock import SystemClock
@@ -25,7 +26,7 @@ from orchestrator.identity.tokens import TokenService
 from tests.support.databases import new_database
 from tests.support.orchestrator_double_rig import DEPLOYMENT
 
-COLLEGIUM = Path(sys.executable).with_name("collegium")
+COLLEGIUM = str(Path(sys.executable).with_name("collegium"))
 DEADLINE_S = 120.0
 
 
@@ -57,7 +58,7 @@ class Hub:
 
     def start(self) -> None:
         with self._log.open("ab") as log:
-            self._process = subprocess.Popen(
+            self._process = forking.popen(
                 [COLLEGIUM, "hub", "start", "--only=api"], env=self._environment, stdout=log, stderr=log
             )
         eventually(self._is_up)
@@ -85,7 +86,7 @@ class Hub:
 
 
 @pytest.fixture
-def hub(tmp_path: Path) -> Iterator[Hub]:
+def hub(forks: None, tmp_path: Path) -> Iterator[Hub]:
     hub = Hub(tmp_path)
     hub.start()
     yield hub

@@ -179,6 +179,7 @@ def test_records_outside_the_sites_folder_are_never_replaced(client: TestClient)
     assert client.post(f"{TASK}/dataset?register=true", content=b"x").json()["code"] == "external_data_folder"
 
 
+@pytest.mark.usefixtures("forks")
 def test_a_plugin_is_reviewed_approved_by_its_digest_and_revoked(client: TestClient, home: Path) -> None:
     wheel = make_wheel(files={"large.txt": secrets.token_hex(1 << 20)})
     digest = client.post("/v1/plugin-reviews", content=wheel).json()["digest"]

@@ -154,6 +154,7 @@ def test_vote_keeps_a_rare_stratum_of_patients_with_many_records(tmp_path: Path)
         )
 
 
+@pytest.mark.usefixtures("forks")
 def test_raw_notes_are_trained_evaluated_and_exported(home: Path, task: Path, tmp_path: Path) -> None:
     models = Hospital.load(home / "hospital.toml").settings.model_cache
     sites = [{"name": "north", "data_folder": str(home / "records")}]

@@ -1,7 +1,6 @@
 """Hospitals join a real server by invite. Thieves, a dishonest server and interruptions get nowhere."""
 
 import json
-import subprocess
 import threading
 import time
 from collections.abc import Iterator
@@ -14,10 +13,11 @@ from typer import Typer
 from typer.testing import CliRunner
 
 from collegium.common.cli.output import CommandError
+from collegium.common.system import forking
 from deploy.consortium.deployed.ports import reserve_port
 from deploy.node import cli as node_cli
 from deploy.node.node import NodeInstallation, serve_invites
-from tests.support.federation import provision_locally, shared_nvflare_imports
+from tests.support.federation import provision_locally
 from tests.support.flower_rig import until
 from tests.support.local_world import COMMAND
 from tests.support.node_settings import set_settings
@@ -50,17 +50,14 @@ def run(app: Typer, *arguments: object) -> dict[str, Any]:
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+def node(forks: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """The settings of a node whose server runs."""
     folder = tmp_path_factory.mktemp("node")
     provision_locally(folder, NETWORK, "localhost", reserve_port(), ())
     network = {"name": NETWORK, "environment": "production", "admin_kit": "admin", "sites": [{"name": "old"}]}
     settings = {"ca_folder": "ca", "server_kit": "server", "api": {"port": 8111}, "network": network}
     file = set_settings(folder / "node.toml", **CONFIG | settings)
-    with (
-        subprocess.Popen([*COMMAND, "serve", "--kit", folder / "server"]) as server,
-        shared_nvflare_imports(),
-    ):
+    with forking.popen([*COMMAND, "serve", "--kit", str(folder / "server")]) as server:
         try:
             until(lambda: NodeInstallation.load(file).read_overview().server_version, 120, "the server")
             yield file
