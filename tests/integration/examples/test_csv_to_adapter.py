@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from safetensors.numpy import load_file
+from tokenizers import Tokenizer
 
 from deploy.demo import random_llama
 from tests.support.paths import REPOSITORY
@@ -15,10 +16,25 @@ from tests.support.paths import REPOSITORY
 pytestmark = pytest.mark.slow
 
 SCRIPT = REPOSITORY / "examples" / "csv-to-adapter" / "run.sh"
+LABELS = ["cardiology", "dermatology", "orthopaedics"]
+
+
+def write_model(folder: Path) -> None:
+    """Write the random Llama, with one token for each label in place of an unused byte.
+
+    With a token per letter, the longer labels' losses exceed the limit of votes, which then see no progress.
+    """
+    random_llama.write(folder)
+    fields = json.loads((file := folder / "tokenizer.json").read_bytes())
+    for label, byte in zip(LABELS, "{|}", strict=True):
+        fields["model"]["vocab"][label] = fields["model"]["vocab"].pop(byte)
+    tokenizer = Tokenizer.from_str(json.dumps(fields))
+    tokenizer.add_tokens(LABELS)
+    tokenizer.save(str(file))
 
 
 def test_script_exports_a_trained_adapter(tmp_path: Path) -> None:
-    random_llama.write(tmp_path / "tiny-llama")
+    write_model(tmp_path / "tiny-llama")
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
 
     result = subprocess.run(
@@ -32,7 +48,7 @@ def test_script_exports_a_trained_adapter(tmp_path: Path) -> None:
 
     assert result.returncode == 0, result.stdout + result.stderr
     spec = json.loads((tmp_path / "out/run/task.json").read_bytes())
-    assert spec["data"]["labels"] == ["cardiology", "dermatology", "orthopaedics"]
+    assert spec["data"]["labels"] == LABELS
     config = json.loads((tmp_path / "out/adapter/adapter_config.json").read_bytes())
     assert Path(config["base_model_name_or_path"]).samefile(tmp_path / "tiny-llama")
     # LoRA's B matrices start at zero, so only training makes them non-zero.
