@@ -31,13 +31,14 @@ from tests.chain.anvil import running_anvil
 from tests.chain.consortium import COUNCIL_KEYS, MEMBERS, ChainConsortium
 from tests.chain.hub_on_anvil import Hub, hub_on
 from tests.support.certificates import self_signed
+from tests.support.commands import run_command
 from tests.support.flower_rig import BINARIES, FlowerRig, until
-from tests.support.local_world import JOB_COMMAND, draft, write_records
+from tests.support.local_world import draft, run, write_records
 from tests.support.orchestrator_server import serving
 from tier_local.learning.models.model_cache import resolve_source
 
 TIMEOUT_S = 400.0
-pytestmark = pytest.mark.timeout(2400)
+pytestmark = [pytest.mark.timeout(2400), pytest.mark.usefixtures("forks")]
 
 
 @dataclass
@@ -80,7 +81,7 @@ class Consortium:
 
 
 @pytest.fixture(scope="module")
-def consortium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consortium]:
+def consortium(forks: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consortium]:
     folder = tmp_path_factory.mktemp("hub")
     with running_anvil(folder / "anvil.log") as anvil:
         scripted = ChainConsortium.deploy(anvil, folder, groups=())
@@ -100,7 +101,7 @@ def consortium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consortium]
 
 @dataclass
 class Terminal:
-    """Runs ``collegium`` commands as subprocesses."""
+    """Runs ``collegium`` commands. Services start as in an installation, and never as forks."""
 
     logs: Path
     prefix: Sequence[str] = ()
@@ -111,15 +112,7 @@ class Terminal:
         return replace(self, environment={"COLLEGIUM_CONFIG": str(settings)})
 
     def run(self, *arguments: object, exit_code: int = 0) -> "subprocess.CompletedProcess[str]":
-        done = subprocess.run(
-            [*self.prefix, *map(str, arguments)],
-            env=os.environ | self.environment,
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            timeout=TIMEOUT_S,
-            check=False,
-        )
+        done = run_command([*self.prefix, *arguments], environment=os.environ | self.environment)
         assert done.returncode == exit_code, done.stdout + done.stderr
         assert "Traceback" not in done.stderr
         return done
@@ -292,13 +285,14 @@ def test_invite_to_round_works_after_moving_the_folders(
     assert "fetch-model --path FOLDER" in at_site.collegium("hospital", "doctor", exit_code=1)
     at_site.collegium("hospital", "fetch-model", "--path", tmp_path / "random-llama")
     assert "ok     trial round" in at_site.collegium("hospital", "doctor")
-    assert "ok     nord: ready" in at_node.collegium(*approve)
+    assert "approves task 1 " in at_node.collegium(*approve)
 
     # A setup that passes the checks can really train.
-    terminal.run(
-        *(*JOB_COMMAND, "train", "--network", carried / "node" / "node.toml", "--out", carried / "round"),
-        *("--spec", tmp_path / "task" / "task.json", "--parent", tmp_path / "task" / "adapter.safetensors"),
+    trained = run(
+        *("train", f"--network={carried}/node/node.toml", f"--out={carried}/round"),
+        *(f"--spec={tmp_path}/task/task.json", f"--parent={tmp_path}/task/adapter.safetensors"),
     )
+    assert trained.returncode == 0, trained.stderr
     assert not made_at.exists()
     for process in running.children(recursive=True):
         with suppress(psutil.NoSuchProcess):

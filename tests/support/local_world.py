@@ -19,7 +19,6 @@ from tier_local.learning.models.model_cache import add
 from tier_local.learning.tasks.task import Task
 
 COMMAND = (sys.executable, "-P", "-m", "tier_local")
-JOB_COMMAND = (sys.executable, "-P", str(Path(__file__).with_name("job_commands.py")))
 LABELS = "ab"
 _LETTER_OF_LABEL = {"a": "x", "b": "y"}
 
