@@ -1,4 +1,4 @@
-"""A hospital's console in Chromium, on a real site's files. Screenshots go into the test's folder."""
+"""A hospital's console in Chromium, on a real site's files."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -31,7 +31,6 @@ PURPOSE, MARKUP = "Predict sepsis on admission.", "<img src=x onerror=alert(1)>"
 class Console:
     site: Site
     page: Page
-    folder: Path
 
     def sign_in(self, scope: Scope) -> None:
         token = ApiStore(self.site.hospital.file).create_token(TokenRequest(name="staff", scope=scope))
@@ -50,7 +49,7 @@ class Console:
         self.page.get_by_role("link", name=name, exact=True).click()
         expect(self.page.locator("h1")).to_contain_text(name)
 
-    def check(self, name: str, *texts: str) -> None:
+    def check(self, *texts: str) -> None:
         """Assert that the page has these texts and no patient, and is accessible in both layouts."""
         for text in texts:
             expect(self.page.locator("main")).to_contain_text(text)
@@ -59,7 +58,6 @@ class Console:
             self.page.set_viewport_size(viewport)
             self.page.emulate_media(color_scheme=scheme)
             expect(self.page.locator("html")).to_have_attribute("data-bs-theme", scheme)
-            self.page.screenshot(path=self.folder / f"{name}-{scheme}.png", full_page=True, caret="initial")
             assert violations(self.page) == []
             assert self.page.evaluate("document.documentElement.scrollWidth <= innerWidth")
 
@@ -75,7 +73,7 @@ def console(tabs: Tabs, task: DraftedTask, tmp_path: Path) -> Iterator[Console]:
     (site := Site(tmp_path / "site")).join(task, "stays")
     with served(create_app(API, site.hospital.file), port := reserve_port()):
         (page := tabs.open(f"http://localhost:{port}")).goto("/")
-        yield Console(site, page, tmp_path)
+        yield Console(site, page)
 
 
 def test_a_reviewer_approves_and_refuses(console: Console, task: DraftedTask) -> None:
@@ -84,12 +82,12 @@ def test_a_reviewer_approves_and_refuses(console: Console, task: DraftedTask) ->
     console.offer(changed(task.spec, name="no-noise", privacy=None, purpose=MARKUP))
     page.get_by_label("API token").fill("wrong")
     console.press("Sign in")
-    console.check("sign-in", "unknown")
+    console.check("unknown")
     assert page.evaluate("sessionStorage.length") == 0
     console.sign_in(Scope.REVIEW)
-    console.check("inbox", "sepsis")
+    console.check("sepsis")
     console.visit("sepsis")
-    console.check("review", PURPOSE, "aurora", "lactate", "ε = 8", "Recipients")
+    console.check(PURPOSE, "aurora", "lactate", "ε = 8", "Recipients")
 
     page.get_by_label("Data set").fill("stays")
     page.get_by_label("Rounds").fill("3")
@@ -99,7 +97,7 @@ def test_a_reviewer_approves_and_refuses(console: Console, task: DraftedTask) ->
     expect(page.get_by_role("alert")).to_be_visible()
     page.get_by_label("Statistics").check()
     console.press("Review the approval")
-    console.check("confirm", "Expires", "400 records")
+    console.check("Expires", "400 records")
     assert not hospital.read_policy().approves(digest)
     console.press("Approve")
     expect(page.locator("h1 .tag")).to_have_text("Approved")
@@ -119,7 +117,7 @@ def test_a_reviewer_approves_and_refuses(console: Console, task: DraftedTask) ->
     console.visit("no-noise")
     page.get_by_label("Data set").fill("stays")
     console.press("Review the approval")
-    console.check("obstacle", "cannot be approved", "Warnings", MARKUP)
+    console.check("cannot be approved", "Warnings", MARKUP)
     expect(page.locator("main img")).to_have_count(0)
     expect(page.get_by_role("button", name="Approve")).to_have_count(0)
     for name in ("Data sets", "Budget and egress", "Status and pause"):
@@ -139,7 +137,7 @@ def test_every_cause_of_a_wait_is_shown(console: Console, task: DraftedTask) -> 
     template = Offer(spec_digest=console.offer(changed(task.spec, name="counts")), task=None)
     Inbox(console.site.hospital.settings.site_file()).update(OfferList(offers=(running, template)))
     console.sign_in(Scope.REVIEW)
-    console.check("waits", "In round 2", *(each.describe().removeprefix("network ") for each in waits))
+    console.check("In round 2", *(each.describe().removeprefix("network ") for each in waits))
     console.visit("counts")
     assert [each.is_checked() for each in console.page.locator("[name=use]").all()] == [False, False, True]
 
@@ -151,17 +149,15 @@ def test_an_operator_sees_what_happened_and_pauses(console: Console, task: Draft
     result = hospital.personalize(task.spec, task.initial, task.spec.initial_adapter_digest, 1, print)
     console.sign_in(Scope.OPERATE)
     console.visit("Data sets")
-    console.check("datasets", "400", "lactate")
+    console.check("400", "lactate")
     console.visit("Budget and egress")
-    console.check("privacy", f"{hospital.read_privacy_budget().tasks[0].epsilon:.2f} of 8", "adapter")
+    console.check(f"{hospital.read_privacy_budget().tasks[0].epsilon:.2f} of 8", "adapter")
     expect(console.page.locator("tbody th").last).to_have_text("1")
     console.visit("Results")
-    console.check(
-        "results", task.spec.initial_adapter_digest, f"{result.models['personalized']['loss_nats']:.3f}"
-    )
+    console.check(task.spec.initial_adapter_digest, f"{result.models['personalized']['loss_nats']:.3f}")
     console.visit("Status and pause")
     console.press("Pause the site")
-    console.check("paused", "Resume the site")
+    console.check("Resume the site")
     assert "paused" in hospital.read_status().problems
     console.press("Resume the site")
     expect(console.page.get_by_role("button", name="Pause the site")).to_be_visible()
