@@ -28,7 +28,7 @@ class Databases(Protocol):
         """Return the URL of a new database with the current schema."""
 
     def close(self) -> None:
-        """Remove the databases."""
+        """Remove the databases that were created so far."""
 
 
 class SqliteDatabases:
@@ -62,10 +62,10 @@ class PostgresqlDatabases:
 
     def close(self) -> None:
         """Drop the created databases, and return the borrowed ones to the pool."""
-        for name in self._created:
-            self._pool.server.drop_database(name)
-        for name in self._taken:
-            self._pool.give_back(name)
+        while self._created:
+            self._pool.server.drop_database(self._created.pop())
+        while self._taken:
+            self._pool.give_back(self._taken.pop())
 
 
 def migrated_template(server: PostgresqlServer) -> str:
@@ -89,9 +89,24 @@ def new_database(folder: Path) -> str:
     return f"sqlite:///{folder}/hub.sqlite3"
 
 
+class _StatementCache(dict[tuple[Any, ...], Any]):
+    """A cache of compiled SQL for many engines: its keys start with a dialect's name, not its instance."""
+
+    def get(self, key: tuple[Any, ...], default: Any = None) -> Any:
+        return super().get((key[0].name, *key[1:]), default)
+
+    def __setitem__(self, key: tuple[Any, ...], compiled: Any) -> None:
+        super().__setitem__((key[0].name, *key[1:]), compiled)
+
+
+_COMPILED = _StatementCache()
+
+
 def open_test_database(database_url: str) -> SqlDatabase:
-    """Open a database without fsync, which tests do not need."""
+    """Open a database that does not fsync, and reuses the SQL that earlier tests have compiled."""
     database = connect_database(database_url)
+    for engine in (database._reading, database._writing):
+        engine.update_execution_options(compiled_cache=_COMPILED)
     if database_url.startswith("sqlite"):
         event.listen(database._reading, "connect", _do_not_sync)
     return database

@@ -124,8 +124,8 @@ class OutboxRig:
 
     def intents(self) -> list[Intent]:
         with self.database.read() as unit:
-            found = [unit[OutboxRepository].by_id(number) for number in range(1, 10)]
-        return [intent for intent in found if intent is not None]
+            page = unit[OutboxRepository].newest_before(100, 100, status=None, task=None)
+        return list(reversed(page.items))
 
     def settle(self, processor: OutboxProcessor) -> None:
         """Run until every intent is mined or refused."""

@@ -1,6 +1,7 @@
 """A pool of PostgreSQL databases. Emptying one for reuse is ten times faster than copying a template."""
 
 from dataclasses import dataclass, field
+from functools import cached_property
 
 import psycopg
 
@@ -57,16 +58,21 @@ class DatabasePool:
     def give_back(self, name: str) -> None:
         """Empty a database for reuse, or drop it if a test changed its schema."""
         try:
-            with self._connect(name) as connection, self._connect(self.template) as fresh:
+            with self._connect(name) as connection:
                 connection.execute(_END_OTHERS)
                 connection.execute(_EMPTY)
-                is_alike = connection.execute(_SCHEMA).fetchone() == fresh.execute(_SCHEMA).fetchone()
+                is_alike = connection.execute(_SCHEMA).fetchone() == self._schema
         except psycopg.Error:
             is_alike = False
         if is_alike:
             self._free.append(name)
         else:
             self.server.drop_database(name)
+
+    @cached_property
+    def _schema(self) -> object:
+        with self._connect(self.template) as connection:
+            return connection.execute(_SCHEMA).fetchone()
 
     def _connect(self, name: str) -> "psycopg.Connection[tuple[object, ...]]":
         return psycopg.connect(host=str(self.server.folder), user=SUPERUSER, dbname=name, autocommit=True)

@@ -94,7 +94,7 @@ class OutboxRepository(Repository):
             .order_by(IntentRow.sender, IntentRow.nonce, IntentRow.position)
         )
         found = list(self._session.scalars(query))
-        transactions = self._transactions({_slot_key(row) for row in found})
+        transactions = self._transactions({_slot_key(row) for row in found}) if found else {}
         return [
             Slot(*slot_key, tuple(map(_intent, rows)), tuple(transactions.get(slot_key, ())))
             for slot_key, rows in groupby(found, key=_slot_key)

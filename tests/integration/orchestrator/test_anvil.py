@@ -18,6 +18,7 @@ import httpx
 import pytest
 from eth_account import Account
 
+from collegium.common.system import forking
 from contracts.digests import sha256_digest
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import GovernanceActionFile
@@ -37,7 +38,9 @@ from tests.support.orchestrator_rig import (
     task_spec,
 )
 
-COLLEGIUM = Path(sys.executable).with_name("collegium")
+pytestmark = pytest.mark.usefixtures("forks")
+
+COLLEGIUM = str(Path(sys.executable).with_name("collegium"))
 DEADLINE_S = 90.0
 
 
@@ -118,22 +121,14 @@ def eventually(poll: Callable[[], Any]) -> Any:
 
 
 def run_command(environment: dict[str, str], *arguments: str) -> Any:
-    done = subprocess.run(
-        [COLLEGIUM, *arguments, "--json"],
-        env=environment,
-        capture_output=True,
-        timeout=DEADLINE_S,
-        check=False,
-    )
+    done = forking.run([COLLEGIUM, *arguments, "--json"], DEADLINE_S, env=environment, stderr=subprocess.PIPE)
     assert done.returncode == 0, done.stderr.decode()
     return json.loads(done.stdout)["data"]
 
 
 def start(environment: dict[str, str], folder: Path, name: str) -> subprocess.Popen[bytes]:
     log = (folder / f"{name}.log").open("ab")
-    return subprocess.Popen(
-        [COLLEGIUM, "hub", "start", "--only", name], env=environment, stdout=log, stderr=log
-    )
+    return forking.popen([COLLEGIUM, "hub", "start", "--only", name], env=environment, stdout=log, stderr=log)
 
 
 def write_key(path: Path, chain: Anvil) -> str:

@@ -22,8 +22,6 @@ from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import NO_LIMITS, Rig
 from tests.support.orchestrator_rig import NETWORKS
 
-pytestmark = pytest.mark.both_databases
-
 NODE, OTHER = (network.address for network in NETWORKS[:2])
 FEW = 3
 

@@ -63,7 +63,7 @@ Keys = tuple[ec.EllipticCurvePrivateKey, ec.EllipticCurvePrivateKey]
 
 
 @pytest.fixture(scope="module")
-def rig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[FlowerRig]:
+def rig(tmp_path_factory: pytest.TempPathFactory, forks: None) -> Iterator[FlowerRig]:
     folder = tmp_path_factory.mktemp("proxy")
     with FlowerRig.running(folder, {}, tls=self_signed(folder)) as rig:
         yield rig

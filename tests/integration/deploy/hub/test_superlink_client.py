@@ -64,7 +64,7 @@ class RunsRig:
 
 
 @pytest.fixture(scope="module")
-def superlink_runs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SuperLinkRuns]:
+def superlink_runs(tmp_path_factory: pytest.TempPathFactory, forks: None) -> Iterator[SuperLinkRuns]:
     folder = tmp_path_factory.mktemp("flower")
     app = folder / "app"
     app.mkdir()

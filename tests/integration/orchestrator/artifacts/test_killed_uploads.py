@@ -168,17 +168,20 @@ class Hub:
 
 @pytest.fixture
 def make_hub(tmp_path: Path, databases: Databases) -> Iterator[Callable[[], Hub]]:
+    """A factory of hubs. Each one ends the one before, whose database can then be reused."""
     made: list[Hub] = []
 
     def make() -> Hub:
+        if made:
+            made[-1].database.close()
+            databases.close()
         folder = tmp_path / str(len(made))
         folder.mkdir()
         made.append(Hub(folder, databases.new(folder)))
         return made[-1]
 
     yield make
-    for hub in made:
-        hub.database.close()
+    made[-1].database.close()
 
 
 @pytest.mark.parametrize("is_chunked", [False, True])

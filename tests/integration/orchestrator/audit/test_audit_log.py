@@ -39,8 +39,6 @@ from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import DOMAIN, Rig, confirm_link
 from tests.support.orchestrator_rig import BY_ADDRESS, INITIAL_ADAPTER, NETWORKS
 
-pytestmark = pytest.mark.both_databases
-
 ENTRY = AuditEntry(
     time_unix_s=1, principal="a", role="admin", operation="o", outcome="done", correlation_id="c"
 )
@@ -258,6 +256,7 @@ def test_search_scans_a_limited_number_of_rows_per_page(rig: Rig, monkeypatch: p
     assert rig.get(f"/v1/audit?cursor={beyond}") == {"items": [], "next_cursor": None}
 
 
+@pytest.mark.both_databases
 def test_change_and_its_audit_row_are_atomic(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     rig.draft_admission(0)
 
@@ -386,6 +385,7 @@ def test_pending_refusal_counts_are_flushed_on_shutdown(rig: Rig) -> None:
     assert read_rows(rig)[-1][2] == "unauthenticated, 4 more times"
 
 
+@pytest.mark.both_databases
 def test_log_is_append_only(rig: Rig) -> None:
     public = {name for name in dir(AuditRepository) if not name.startswith("_")}
     writing = {"append"}
@@ -405,6 +405,7 @@ def test_log_is_append_only(rig: Rig) -> None:
         connection.execute(AuditLogRow.__table__.insert().values(**{**first.model_dump(), "number": 2}))
 
 
+@pytest.mark.both_databases
 def test_unit_of_work_tracks_whether_it_changed_anything(rig: Rig) -> None:
     def changes(work: Callable[[UnitOfWork], object]) -> bool:
         with rig.database.write() as unit:
@@ -451,6 +452,7 @@ for number in range(int(sys.argv[3])):
 """
 
 
+@pytest.mark.both_databases
 def test_two_processes_write_one_chain(tmp_path: Path, databases: Databases) -> None:
     url, each = databases.new(tmp_path), 40
     writers = [

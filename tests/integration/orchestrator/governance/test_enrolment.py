@@ -287,6 +287,7 @@ def run_hub_command(url: str, rig: Rig, folder: Path, *arguments: str) -> Result
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("forks")
 def test_enrolment_through_the_hub_and_node_commands(
     rig: Rig, hub_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

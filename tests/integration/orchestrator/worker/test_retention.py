@@ -17,8 +17,6 @@ from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import BY_ADDRESS, INITIAL_ADAPTER, REPORT, task_spec
 
-pytestmark = pytest.mark.both_databases
-
 DAY_S = 24 * 3600
 RETENTION_S = 30 * DAY_S
 

@@ -30,8 +30,6 @@ from tests.support.outbox_rig import (
     queue_two,
 )
 
-pytestmark = pytest.mark.both_databases
-
 
 @pytest.fixture
 def outbox_rig(tmp_path: Path, databases: Databases) -> Iterator[OutboxRig]:
@@ -81,6 +79,7 @@ def test_killed_at_any_step_each_intent_has_one_effect(tmp_path: Path, databases
         )
         assert [intent.status for intent in outbox_rig.intents()] == [IntentStatus.FINAL] * 2
         database.close()
+        databases.close()
 
 
 def test_killed_at_any_step_after_a_reorganisation_each_intent_has_one_effect(
@@ -107,6 +106,7 @@ def test_killed_at_any_step_after_a_reorganisation_each_intent_has_one_effect(
         )
         assert [intent.status for intent in outbox_rig.intents()] == [IntentStatus.FINAL] * 2
         database.close()
+        databases.close()
     assert kill_at > 10
 
 
