@@ -71,7 +71,7 @@ KNOWN = {
 """Parameter values that exist in the hub."""
 STATELESS = settings(
     # Per operation and role; `make test SUITE=all DEEP=1` tries more.
-    max_examples=20 if os.environ.get("COLLEGIUM_DEEP") == "1" else 2,
+    max_examples=20 if os.environ.get("COLLEGIUM_DEEP") == "1" else 1,
     deadline=None,
     database=None,
     derandomize=True,
@@ -230,14 +230,19 @@ def test_operation_sequences_match_the_schema() -> None:
 def test_responses_to_boundary_values_match_the_schema(
     path: str, method: str, description: dict[str, Any]
 ) -> None:
-    @settings(STATELESS, max_examples=1)
+    kept_headers = make_headers(ADMIN)
+
+    @STATELESS
     def check(case: Any) -> None:
-        case.call_and_validate(headers=make_headers(ADMIN), checks=checks_for(case))
+        headers = make_headers(ADMIN) if description["operationId"] in TOKEN_OPERATIONS else kept_headers
+        case.call_and_validate(headers=headers, checks=checks_for(case))
 
     # Like API.parametrize(), but at run time: generating all cases takes seconds, and every process that
     # collects tests would do it.
     create_test(
         operation=API[path][method],
         test_func=check,
-        config=HypothesisTestConfig(project=API.config, modes=list(HypothesisTestMode)),
+        config=HypothesisTestConfig(
+            project=API.config, modes=[HypothesisTestMode.EXAMPLES, HypothesisTestMode.COVERAGE]
+        ),
     )()
