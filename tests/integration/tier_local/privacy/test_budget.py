@@ -210,6 +210,7 @@ def test_a_weaker_or_overstated_guarantee_is_refused(site: Site, task: DraftedTa
     assert {work_anew(site, weaker, kind) for kind in ("train", "evaluate", "statistics")} == {Rule.PRIVACY}
 
 
+@pytest.mark.usefixtures("forks")
 def test_the_doctors_trial_round_passes_and_costs_nothing(site: Site, task: DraftedTask) -> None:
     trial = run_doctor(site.hospital.settings, task.spec)["trial round"]
     assert trial.state == "ok", trial.detail

@@ -32,7 +32,7 @@ from tier_local.site.checkpoints import CHECKPOINTS_FOLDER
 from tier_local.site.policy.approval import store_offered_task
 from tier_local.site.policy.consent import open_ledger
 
-pytestmark = pytest.mark.usefixtures("no_memory_limit")
+pytestmark = pytest.mark.usefixtures("forks", "no_memory_limit")
 PILOT_ROWS, PATIENT_ROWS = make_table(100, 1), make_table(100, 2)
 
 

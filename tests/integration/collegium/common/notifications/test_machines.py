@@ -65,6 +65,7 @@ def test_a_hospital_hears_of_an_offer_its_obstacle_and_the_model(tmp_path: Path)
     assert model != offer
 
 
+@pytest.mark.usefixtures("forks")
 def test_the_sandboxed_api_sends_each_notice_once_across_restarts(
     tmp_path: Path, receivers: Receivers
 ) -> None:
