@@ -24,6 +24,7 @@ from collegium.common.system.privileges import (
     switch_to_owner,
 )
 from collegium.common.system.settings_file import render_toml
+from contracts.audit.log import AuditOutcome
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.protocol.invite import Invite
 from contracts.protocol.messages import ZERO_ADDRESS
@@ -212,6 +213,13 @@ def renew(settings_file: Path) -> datetime:
         old = Kit.load(kit)
         return provision.create_request(kit, network.name, old.name, old.role, old.server_address()[1])
 
+    def audit(outcome: AuditOutcome) -> None:
+        # Imported here because `start` must not keep SQLAlchemy in memory.
+        from collegium.common.machine.api.store import ApiStore
+        from collegium.common.web.audit_context import build_local_context
+
+        ApiStore(settings_file).audit(build_local_context("renew the certificates"), outcome)
+
     def sign() -> tuple[bytes, str]:
         ca_folder, members = require_ca_folder(config), get_members_folder(config)
         if network.admin_kit is not None:
@@ -225,9 +233,12 @@ def renew(settings_file: Path) -> datetime:
     def install() -> datetime:
         return provision.install_kit(kit, signed, fingerprint).certificate().not_valid_after_utc
 
+    run_as_owner(settings_file.parent, type(None), lambda: audit("started"))
     request = run_as_owner(kit, bytes, create_request)
     signed, fingerprint = run_as_owner(settings_file.parent, tuple[bytes, str], sign)
-    return run_as_owner(kit, datetime, install)
+    valid_until = run_as_owner(kit, datetime, install)
+    run_as_owner(settings_file.parent, type(None), lambda: audit("done"))
+    return valid_until
 
 
 def require_ca_folder(config: NodeConfig) -> Path:

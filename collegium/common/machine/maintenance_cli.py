@@ -90,7 +90,7 @@ def build_maintenance_app(
 
     @app.result_command("stop")
     def stop(config: ConfigOption = None) -> CommandResult:
-        """Stop the services, whether systemd or `start` runs them, and wait until they have ended."""
+        """Stop the services that systemd or a plain `start` runs, and wait until they have ended."""
         from collegium.common.machine.services import stop_services
 
         stop_services(role, load().find_settings(config), load().units)

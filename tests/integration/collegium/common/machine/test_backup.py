@@ -291,3 +291,5 @@ def test_node_renews_the_keys_of_its_server_and_admin(node: Path) -> None:
     for kit in map(Kit.load, (node / "server", node / "admin")):
         assert kit.has_matching_key()
         assert read_members(node / "members")[kit.name] == kit.read_key_fingerprint() != before[kit.name]
+    rows = ApiStore(node / "node.toml").list_events(None, 99).items
+    assert [row.outcome for row in rows if row.operation == "renew the certificates"] == ["started", "done"]
