@@ -16,9 +16,9 @@ from contracts.protocol.terms import MAX_ROUNDS
 from contracts.task import TaskSpec
 from contracts.task.recipe import Recipe, list_proposals
 
-GrantedUse = Literal["train", "evaluate", "statistics"]
-"""The uses for which a hospital can approve a task. `statistics` includes validation."""
-JobKind = Literal[GrantedUse, "validate", "deliver"]
+GrantedUse = Literal["train", "evaluate", "statistics", "validate"]
+"""The uses for which a hospital can approve a task. All but `statistics` run a model on its records."""
+JobKind = Literal[GrantedUse, "deliver"]
 OtherDestination = Literal["flock", "site_report"]
 """`flock` is a FLock task's other participants. A `site_report` names the hospital in a validation."""
 Destination = Literal["consortium", "flock"]

@@ -67,7 +67,7 @@ class Format:
 
 
 TASK_SPEC = Format("task", 3)
-POLICY = Format("policy", 2)
+POLICY = Format("policy", 3)
 HUB_SETTINGS = Format("hub-settings", 2)
 NODE_SETTINGS = Format("node-settings", 1)
 HOSPITAL_SETTINGS = Format("hospital-settings", 1)

@@ -39,7 +39,7 @@ ANY_TASK = "0x" + "aa" * 32
 """Stands in a test's policy for every task: `approve_if_open` copies its grant."""
 GRANT = {
     "dataset": "default",
-    "uses": ["train", "evaluate", "statistics"],
+    "uses": ["train", "evaluate", "statistics", "validate"],
     "rounds": 1000,
     "expires_unix_s": 10**11,
     "outside_weights": ["base-model", "initial-adapter"],
@@ -101,7 +101,7 @@ def policy_fields(
         changes: Other fields.
     """
     return {
-        "schema": "collegium.policy/2",
+        "schema": "collegium.policy/3",
         "site": "hospital-1",
         "grants": dict.fromkeys(tasks, GRANT | (grant or {})),
         "datasets": {"default": {"one_row_per_person": True, "privacy_waived": privacy is None}},

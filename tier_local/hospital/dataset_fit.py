@@ -124,7 +124,7 @@ def measure_retained_share(old: Iterable[Record], new_lines: Iterable[bytes]) ->
 
 
 def _find_shortfall(size: DatasetSize, policy: Policy, spec: TaskSpec, use: GrantedUse) -> str | None:
-    records = {"train": size.training, "evaluate": size.heldout, "statistics": sum(size)}[use]
+    records = {"train": size.training, "evaluate": size.heldout}.get(use, sum(size))
     rounded = round_down_count(records, policy.min_group_records)
     steps = spec.training.select_steps(rounded, 1) if use == "train" else None
     try:

@@ -493,7 +493,7 @@ class Hospital:
         """
         self._require_usable(spec, grant.dataset, policy := self.read_policy(), with_values=True)
         if set(grant.uses) == {"statistics"}:
-            # Counting runs no model, and the site checks the base model before it validates one.
+            # Counting runs no model.
             return
         if refusal := find_base_model_refusal(grant, spec):
             raise MachineStateError(refusal.detail, "outside_base_model")

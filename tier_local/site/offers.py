@@ -28,7 +28,7 @@ from tier_local.learning.models.model_cache import model_path
 from tier_local.messages import JobHeader, Precheck
 from tier_local.site.policy.approval import OFFERED_TASKS_FOLDER, find_offered_task, store_offered_task
 from tier_local.site.policy.egress import EgressEvent, Payload, select_events
-from tier_local.site.policy.schema import Grant, Policy, read_policy
+from tier_local.site.policy.schema import ROUND_USES, Grant, Policy, read_policy
 from tier_local.site.scope import RequestScope
 from tier_local.site.settings import SiteFile
 
@@ -112,7 +112,7 @@ def _assess_grant(
 ) -> Assessment:
     uses: list[GrantedUse] = ["statistics"]
     if offer is None or offer.task is not None:
-        uses = [use for use in grant.uses if use != "statistics"]
+        uses = [use for use in grant.uses if use in ROUND_USES]
     if not uses:
         return Assessment("approved", "statistics_only")
     try:

@@ -49,7 +49,7 @@ class GrantChoices:
     use: Annotated[
         list[GrantedUse] | None,
         InUrl(
-            "train, evaluate or statistics. Repeatable. `statistics` includes validation. "
+            "train, evaluate, statistics or validate. Repeatable. "
             "Default: all; for a feasibility request, statistics."
         ),
     ] = None

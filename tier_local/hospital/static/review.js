@@ -12,7 +12,8 @@ const TERMS = /^(Data set|Uses|Rounds|Days needed|Expires)$/;
 const USES = [
   ["train", "Training", "Sends model updates."],
   ["evaluate", "Voting", "Sends the losses of proposed models."],
-  ["statistics", "Statistics and validation", "Sends counts and a model's results."],
+  ["statistics", "Statistics", "Sends counts."],
+  ["validate", "Validation", "Sends a model's results on your patients."],
 ];
 
 const parseRows = (task) => task.description.map((line) => line.match(/^(.*?):\s*(.*)$/s).slice(1));

@@ -11,6 +11,7 @@ import time
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import get_args
 
 from pydantic import ValidationError
 
@@ -29,7 +30,7 @@ from tier_local.site.policy.schema import MAX_POLICY_BYTES, Dataset, Grant, Poli
 OFFERED_TASKS_FOLDER = "offered-tasks"
 MAX_OFFERED_TASKS = MAX_TASKS
 _MAX_REFUSALS = 4 * MAX_TASKS
-DEFAULT_USES: tuple[GrantedUse, ...] = ("train", "evaluate", "statistics")
+DEFAULT_USES: tuple[GrantedUse, ...] = get_args(GrantedUse)
 DEFAULT_DAYS, MAX_DAYS = 90, 730
 
 

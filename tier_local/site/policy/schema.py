@@ -1,6 +1,6 @@
 """Schema and loader of a hospital's policy file, and the rules that need no stored state.
 
-The policy is a JSON file at the hospital (`collegium.policy/2`, see `docs/reference/hospital-policy.md`).
+The policy is a JSON file at the hospital (`collegium.policy/3`, see `docs/reference/hospital-policy.md`).
 Limits are required, and `null` means "no limit". Only two may be omitted, which equals `null`:
 `work.max_epochs_per_task` and `secure_aggregation`.
 The file is never cached.
@@ -44,18 +44,21 @@ from tier_local.common.network import SiteName
 from tier_local.common.rules import Rule
 
 MAX_POLICY_BYTES = 1 << 16
-MAX_EPSILON_PER_TASK, MAX_TOTAL_EPSILON = 10, 20
+MAX_EPSILON_PER_TASK, MAX_TOTAL_EPSILON, MAX_DELTA = 10, 20, 1e-5
 """The highest limits that a policy may set. Higher ones would amount to a waiver without its disclosure."""
 PAUSE_FILE = "STOP"
 """The site is paused while this file exists next to its policy. Renaming it would end existing pauses."""
+_FORMAT_2 = "collegium.policy/2"
+"""Differs only in its grants, whose use `statistics` included validation."""
 _WRITABLE_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
 
 Day = Literal["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"]
 _DAYS: tuple[Day, ...] = get_args(Day)
 Fingerprint = Annotated[str, StringConstraints(pattern=r"^[0-9a-f]{64}$")]
 DatasetName = Annotated[str, StringConstraints(pattern=r"^[a-z0-9][a-z0-9_\-]{0,63}$")]
-VALIDATION_USES: tuple[GrantedUse, ...] = ("statistics",)
-"""The uses that a hospital grants if it only validates."""
+ROUND_USES: tuple[GrantedUse, ...] = ("train", "evaluate")
+VALIDATION_USES: tuple[GrantedUse, ...] = ("statistics", "validate")
+"""The uses that a hospital grants if it only validates. The counts describe its patients in the report."""
 ROOT_DATASET = "default"
 """Names the records in the data folder itself. Like any other name, it is never implied."""
 
@@ -68,14 +71,14 @@ def _validate_time_zone(name: str) -> str:
     return name
 
 
-def _limit_epsilon(highest: float) -> AfterValidator:
-    def validate(epsilon: float) -> float:
-        if epsilon > highest:
+def _cap(highest: float) -> AfterValidator:
+    def validate(limit: float) -> float:
+        if limit > highest:
             raise ValueError(
                 f"a limit above {highest:g} hardly protects a patient. Lower it; to permit more on one data "
                 "set, run `collegium hospital waive`, which first shows what that exposes"
             )
-        return epsilon
+        return limit
 
     return AfterValidator(validate)
 
@@ -96,7 +99,7 @@ class Grant(_PolicyModel):
     """The approval of one task: on which records, for what, how much and until when."""
 
     dataset: DatasetName
-    uses: Annotated[tuple[GrantedUse, ...], Field(min_length=1, max_length=3)]
+    uses: Annotated[tuple[GrantedUse, ...], Field(min_length=1, max_length=4)]
     rounds: Annotated[int, Field(ge=1, le=MAX_ROUNDS)]
     """Includes the rounds under earlier grants for the task. `budgets` derives the limits on results."""
     expires_unix_s: Annotated[int, Field(ge=0, le=10**11)]
@@ -174,9 +177,9 @@ class AllowedHours(_PolicyModel):
 class PrivacyLimits(_PolicyModel):
     """The differential privacy per patient that a task must have, unless its data set has a waiver."""
 
-    delta: TargetDelta
-    max_epsilon_per_task: Annotated[float, Field(gt=0), _limit_epsilon(MAX_EPSILON_PER_TASK)]
-    max_total_epsilon: Annotated[float, Field(gt=0), _limit_epsilon(MAX_TOTAL_EPSILON)]
+    delta: Annotated[TargetDelta, _cap(MAX_DELTA)]
+    max_epsilon_per_task: Annotated[float, Field(gt=0), _cap(MAX_EPSILON_PER_TASK)]
+    max_total_epsilon: Annotated[float, Field(gt=0), _cap(MAX_TOTAL_EPSILON)]
     """The budget of all tasks together, whatever their data sets. It never renews."""
 
 
@@ -189,7 +192,7 @@ class SecureAggregation(_PolicyModel):
 class Policy(_PolicyModel):
     """A hospital's policy. Load it with `read_policy`."""
 
-    schema_version: Literal["collegium.policy/2"] = Field(alias="schema")
+    schema_version: Literal["collegium.policy/3"] = Field(alias="schema")
     site: SiteName
     grants: dict[Digest, Grant]
     """The approved tasks, by the digests of their specs."""
@@ -243,14 +246,16 @@ class Policy(_PolicyModel):
         """SHA-256 of the policy as canonical JSON (RFC 8785), without tasks, data sets and plugins.
 
         A network signs this digest for each task, so it must not change when another task is approved or
-        revoked. It also omits the pinned peers, which change with every renewed certificate.
+        revoked. It also omits the pinned peers, which change with every renewed certificate. It names
+        format 2, so that what a network has signed holds in both formats.
         """
         omitted = {"grants", "refusals", "datasets", "plugins", "peers"}
-        return sha256_digest(rfc8785.dumps(self.model_dump(mode="json", by_alias=True, exclude=omitted)))
+        fields = self.model_dump(mode="json", by_alias=True, exclude=omitted)
+        return sha256_digest(rfc8785.dumps(fields | {SCHEMA_KEY: _FORMAT_2}))
 
     def validates_only(self, task_digest: str) -> bool:
         """Return whether a task is approved, but neither for training nor for votes."""
-        return task_digest in self.grants and set(self.grants[task_digest].uses) == set(VALIDATION_USES)
+        return task_digest in self.grants and set(self.grants[task_digest].uses).isdisjoint(ROUND_USES)
 
     def approves(self, task_digest: str) -> bool:
         """Return whether the task with this spec digest has a grant, even an expired one."""
@@ -370,11 +375,7 @@ def find_masking_refusals(policy: Policy, spec: TaskSpec, use: JobKind) -> Itera
         yield PolicyRefusalError(
             Rule.SECURE_AGGREGATION, "the policy requires secure aggregation, but the task has none"
         )
-    elif (
-        policy.secure_aggregation is None
-        and spec.training.secure_aggregation
-        and use in ("train", "evaluate")
-    ):
+    elif policy.secure_aggregation is None and spec.training.secure_aggregation and use in ROUND_USES:
         yield PolicyRefusalError(
             Rule.SECURE_AGGREGATION,
             "to train or vote, the task needs secure_aggregation and peers in the policy",
@@ -389,9 +390,9 @@ def _find_grant_refusals(
             Rule.EXPIRED,
             f"the task's approval expired on {format_unix_time(grant.expires_unix_s)}; approve it again",
         )
-    if (needed := "statistics" if use == "validate" else use) not in grant.uses:
+    if use not in grant.uses:
         yield PolicyRefusalError(
-            Rule.DATASETS, f"the task is not approved for '{use}'; approve it again, and add `--use {needed}`"
+            Rule.DATASETS, f"the task is not approved for '{use}'; approve it again, and add `--use {use}`"
         )
     if refusal := find_privacy_refusal(
         policy.privacy, grant.dataset, policy.get_dataset(grant.dataset), spec
@@ -503,12 +504,25 @@ def parse_policy(data: str) -> Policy:
     try:
         fields = _load_fields(data)
         if isinstance(fields, dict) and SCHEMA_KEY in fields:
+            if fields[SCHEMA_KEY] == _FORMAT_2:
+                return _convert_format_2(fields)
             POLICY.require_current(
                 fields[SCHEMA_KEY], "convert it with the `collegium hospital upgrade` of release 0.2.0"
             )
         return Policy.model_validate_json(data)
     except ValidationError as error:
         raise ValueError(describe_validation_error(error, "the policy")) from None
+
+
+def _convert_format_2(fields: dict[str, Any]) -> Policy:
+    """Keep validation for the tasks that train or vote. Any other grant may have been meant for counts."""
+    policy = Policy.model_validate_json(json.dumps(fields | {SCHEMA_KEY: POLICY.tag}))
+    converted = {
+        digest: grant.model_copy(update={"uses": tuple(dict.fromkeys((*grant.uses, "validate")))})
+        for digest, grant in policy.grants.items()
+        if "statistics" in grant.uses and not policy.validates_only(digest)
+    }
+    return policy.model_copy(update={"grants": policy.grants | converted})
 
 
 def _load_fields(data: str) -> Any:

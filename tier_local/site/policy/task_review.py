@@ -20,7 +20,7 @@ from contracts.task.data import (
 from contracts.task.privacy import DifferentialPrivacy
 from contracts.task.training import BUILTIN_TRAINER
 from tier_local.site.policy.budgets import count_granted_results, find_exceeded_daily_limit
-from tier_local.site.policy.schema import Grant, Policy, find_masking_refusals
+from tier_local.site.policy.schema import MAX_DELTA, MAX_EPSILON_PER_TASK, ROUND_USES, Grant, Policy, find_masking_refusals
 
 MIN_STEPS = 10
 MIN_BATCH_SIZE = 8
@@ -29,7 +29,6 @@ MIN_MAX_TOKENS = 32
 MIN_VOTE_EXAMPLES = 64
 MAX_RANK = 64
 MAX_VIRTUAL_TOKENS = 128
-MAX_EPSILON, MAX_DELTA = 10, 1e-5
 MAX_ADAM_EPSILON = 1e-6
 CLIP_NORM_RANGE = (0.01, 100.0)
 LEARNING_RATE_RANGE = (1e-6, 0.05)
@@ -98,8 +97,8 @@ def describe_task(spec: TaskSpec) -> list[str]:
         ),
         (
             "Validation",
-            "with the same use: a model's results on groups of your test and held-out patients, or of all "
-            "patients if you grant no other use. Your network's server sees them, and the hub their sum",
+            "if you grant that use, a model's results on groups of your test patients, or of all patients "
+            "if you neither train nor vote. Your network's server sees them, and the hub their sum",
         ),
     ]
     if (privacy := spec.privacy) is not None:
@@ -144,14 +143,15 @@ def describe_grant(spec: TaskSpec, grant: Grant, policy: Policy) -> list[str]:
     results = {
         "train": "updates",
         "evaluate": "votes",
-        "statistics": "sets of statistics and as many validations",
+        "statistics": "sets of statistics",
+        "validate": "validations",
     }
     limits = ", ".join(
         f"{count_granted_results(spec, grant.rounds, use)} {results[use]}" for use in grant.uses
     )
     if spec.privacy is not None:
         limits += ", or fewer once ε is spent"
-    trainings, votes = (grant.rounds if use in grant.uses else 0 for use in ("train", "evaluate"))
+    trainings, votes = (grant.rounds if use in grant.uses else 0 for use in ROUND_USES)
     days = "1; all rounds fit into your daily limits"
     if daily := find_exceeded_daily_limit(policy, spec, trainings=trainings, votes=votes):
         days = (
@@ -199,8 +199,8 @@ def find_risks(spec: TaskSpec, policy: Policy) -> list[Risk]:
 
 
 def _privacy_risks(privacy: DifferentialPrivacy) -> Iterator[Risk]:
-    if privacy.epsilon > MAX_EPSILON or privacy.delta > MAX_DELTA:
-        yield Risk("weak_privacy", f"An ε above {MAX_EPSILON} or a δ above {MAX_DELTA:g} guarantees little.")
+    if privacy.epsilon > MAX_EPSILON_PER_TASK or privacy.delta > MAX_DELTA:
+        yield Risk("weak_privacy", f"An ε above {MAX_EPSILON_PER_TASK} or a δ above {MAX_DELTA:g} guarantees little.")
     if privacy.unit == "record":
         yield Risk(
             "record_unit",

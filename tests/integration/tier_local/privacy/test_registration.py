@@ -440,14 +440,16 @@ def test_files_that_were_replaced_by_hand_lose_the_declaration(
     assert refusal(site, per_record) is Rule.PRIVACY
 
 
-@pytest.mark.parametrize(("name", "highest"), [("max_epsilon_per_task", 10), ("max_total_epsilon", 20)])
+@pytest.mark.parametrize(
+    ("name", "highest"), [("max_epsilon_per_task", 10), ("max_total_epsilon", 20), ("delta", 1e-5)]
+)
 def test_high_limits_cannot_stand_in_for_a_waiver(
-    site: Site, private: DraftedTask, name: str, highest: int
+    site: Site, private: DraftedTask, name: str, highest: float
 ) -> None:
     site.join(private, "stays")
     client, file = open_client(API, site.hospital.file), site.hospital.settings.policy_file
     assert client.patch("/v1/policy", json={"privacy": PRIVACY_LIMITS | {name: highest}}).is_success
-    too_high = {"privacy": PRIVACY_LIMITS | {name: highest + 0.5}}
+    too_high = {"privacy": PRIVACY_LIMITS | {name: 1.05 * highest}}
     assert client.patch("/v1/policy", json=too_high).json()["code"] == "invalid_policy"
     assert refusal(site, private) is None
     file.write_text(json.dumps(json.loads(file.read_text()) | too_high))

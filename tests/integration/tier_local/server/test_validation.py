@@ -24,6 +24,7 @@ from tier_local.privacy.accounting import Usage, compute_epsilon
 from tier_local.runners import commands
 from tier_local.site.doctor import check_task
 from tier_local.site.policy.approval import build_grant
+from tier_local.site.policy.schema import VALIDATION_USES
 from tier_local.site.policy.schema import PAUSE_FILE
 
 ROWS = make_table(400)
@@ -51,12 +52,12 @@ def test_the_grant_decides_who_is_tested(table: DraftedTask, tmp_path: Path) -> 
     (site := Site(tmp_path)).join(table)
     tenth = len((tmp_path / "records/test.jsonl").read_text().splitlines())
     assert count_tested(site, table) == tenth
-    grant(site, table, "statistics")
+    grant(site, table, *VALIDATION_USES)
     assert count_tested(site, table) == 400
     site.hospital.withdraw([], [], [], [f"P0-{at}" for at in range(10)], dry_run=False)
     assert count_tested(site, table) == 390
     assert decode_refusal_rule(site.request(table, "train")) is Rule.DATASETS
-    grant(site, table, "train", "evaluate")
+    grant(site, table, "train", "evaluate", "statistics")
     assert decode_refusal_rule(site.request(table, "validate")) is Rule.DATASETS
 
 
@@ -64,7 +65,7 @@ def test_only_rounds_need_the_peers_of_secure_aggregation(tmp_path: Path) -> Non
     task = DraftedTask(tmp_path / "task", "tabular-classification", ROWS, ["--secure-aggregation"])
     (site := Site(tmp_path / "site")).join(task)
     assert decode_refusal_rule(site.request(task, "train")) is Rule.SECURE_AGGREGATION
-    grant(site, task, "statistics")
+    grant(site, task, *VALIDATION_USES)
     assert count_tested(site, task) == decode_success(site.request(task, "statistics")).statistics.records
 
 
@@ -75,7 +76,7 @@ def test_patients_who_trained_are_never_tested(table: DraftedTask, tmp_path: Pat
     with (tmp_path / "records/test.jsonl").open("a") as file:
         file.write((tmp_path / "records/train.jsonl").read_text())
     site.run("waive", "default", "--yes")
-    grant(site, table, "statistics")
+    grant(site, table, *VALIDATION_USES)
     assert count_tested(site, table) == before
 
 
@@ -108,7 +109,7 @@ def test_a_hospital_too_small_to_split_validates_on_all_its_patients(
     site, file = Site(tmp_path / "site"), write_rows(tmp_path / "rows.jsonl", rows)
     command = "dataset", file, "--spec", private.file, "--dataset=default", "--register"
     site.run(*command, exit_code=2)
-    grant(site, private, "statistics")
+    grant(site, private, *VALIDATION_USES)
     site.run(*command)
     assert count_tested(site, private) == 7
     decode_success(site.request(private, "statistics"))

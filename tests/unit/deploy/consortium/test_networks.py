@@ -95,7 +95,7 @@ def test_hospitals_grant_more_than_the_default_only_for_the_rounds_of_the_terms(
         grant = policy.grants[SPEC.digest]
         assert (grant.rounds, grant.uses, grant.outside_weights) == (
             rounds,
-            ("train", "evaluate", "statistics"),
+            ("train", "evaluate", "statistics", "validate"),
             ("base-model",),
         )
 

@@ -15,6 +15,7 @@ from tests.support.local_policies import PRIVACY_LIMITS, make_private, make_spec
 from tests.support.paths import REPOSITORY
 from tier_local.common.errors import PolicyRefusalError
 from tier_local.common.rules import Rule
+from tier_local.site.policy.approval import DEFAULT_USES
 from tier_local.site.policy.schema import (
     MAX_POLICY_BYTES,
     AllowedHours,
@@ -22,6 +23,7 @@ from tier_local.site.policy.schema import (
     Policy,
     find_privacy_refusal,
     find_refusals,
+    parse_policy,
     read_policy,
     require_not_paused,
 )
@@ -96,7 +98,7 @@ def test_a_missing_field_permits_nothing(tmp_path: Path, name: str) -> None:
     ("changes", "field"),
     [
         ({"unheard_of": True}, "unheard_of"),
-        ({"schema": "collegium.policy/3"}, "schema"),
+        ({"schema": "collegium.policy/4"}, "schema"),
         ({"min_records": 0}, "min_records"),
         ({"min_records": True}, "min_records"),
         ({"min_records": 1.5}, "min_records"),
@@ -268,10 +270,22 @@ def test_an_evaluation_needs_no_trainer(tmp_path: Path) -> None:
     assert violated_rules(make_policy(tmp_path, trainers=["trl"]), use="evaluate") == []
 
 
-def test_a_use_that_is_not_listed_is_refused(tmp_path: Path) -> None:
-    policy = make_policy(tmp_path, grant={"uses": ["train"]})
-    assert violated_rules(policy) == []
-    assert violated_rules(policy, use="evaluate") == [Rule.DATASETS]
+@pytest.mark.parametrize("granted", DEFAULT_USES)
+def test_a_use_permits_no_other(tmp_path: Path, granted: str) -> None:
+    policy = make_policy(tmp_path, grant={"uses": [granted]})
+    found = {use: violated_rules(policy, use=use) for use in DEFAULT_USES}
+    assert found == dict.fromkeys(DEFAULT_USES, [Rule.DATASETS]) | {granted: []}
+
+
+@pytest.mark.parametrize(
+    ("uses", "validates"), [(["train", "statistics"], True), (["statistics"], False), (["train"], False)]
+)
+def test_an_earlier_grant_keeps_validation_unless_it_may_be_for_counts(
+    uses: list[str], validates: bool
+) -> None:
+    fields = policy_fields(grant={"uses": uses}) | {"schema": "collegium.policy/2"}
+    (grant,) = parse_policy(json.dumps(fields)).grants.values()
+    assert grant.uses == (*uses, *["validate"] * validates)
 
 
 # Hours
