@@ -248,7 +248,7 @@ class Client(Session):
         return found
 
     def download_validation(self, task: int, model: str, folder: Path) -> "Validation | None":
-        """Save a model's validation in its folder, where exports find the recalibration, and return it.
+        """Save a model's validation in its folder, and return it.
 
         If there is none, an earlier file is removed.
         """

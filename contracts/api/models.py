@@ -18,7 +18,6 @@ CardLimitation = Literal[
     "no_differential_privacy",
     "reports_missing",
     "not_validated",
-    "recalibrated",
 ]
 """Caveats that a model card lists. Most appear only where they apply."""
 
@@ -69,15 +68,13 @@ class MetricResponse(ResponseModel):
 class ValidationSummaryResponse(ResponseModel):
     """A model's main metric on the test patients of the `nodes` that have validated it.
 
-    `metric` is null if the patients or events are too few. If `is_recalibrated`, the model's file alone gives
-    other risks than the validated ones: keep the validation next to it, as `validation.json`.
+    `metric` is null if the patients or events are too few.
     """
 
     nodes: tuple[str, ...]
     sites: int
     patients: int
     metric: MetricResponse | None
-    is_recalibrated: bool
 
 
 class NetworkResponse(ResponseModel):

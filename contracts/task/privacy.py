@@ -66,8 +66,8 @@ class DifferentialPrivacy(SpecModel):
     def validation_noise_multiplier(self) -> float:
         """The noise of a validation's test results, at which test patients spend as much as held-out ones.
 
-        Those take part in every vote and validation. Without sampling, n releases cost as much as one with
-        1/√n of their noise (arXiv:1905.02383).
+        Those are charged for every vote and validation. Without sampling, n releases cost as much as one
+        with 1/√n of their noise (arXiv:1905.02383).
         """
         share = self.max_validations / (self.max_votes + self.max_validations)
         return self.vote_noise_multiplier * math.sqrt(share)

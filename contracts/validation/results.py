@@ -2,17 +2,17 @@
 
 import math
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from typing import Self
 
-from pydantic import Field
+from pydantic import Field, model_validator
 
 from contracts.api.base import ResponseModel
 from contracts.api.statistics import DatasetStatistics, Exclusion
 from contracts.digests import Digest
 from contracts.sanitize import sanitize_line
 from contracts.validation.estimates import Z_95, Estimate
-from contracts.validation.risks import Recalibration, RiskCurves, RiskTable
+from contracts.validation.risks import RiskCurves, RiskTable
 from contracts.validation.statistics import (
     Absence,
     CohortStatistics,
@@ -46,12 +46,10 @@ class CohortResult(ResponseModel):
     curves: RiskCurves | None = None
 
     @classmethod
-    def compute(
-        cls, cohort: CohortStatistics, recalibration: Recalibration, *, is_part: bool = False
-    ) -> Self:
+    def compute(cls, cohort: CohortStatistics, *, is_part: bool = False) -> Self:
         """Compute the metrics of all test patients or, with `is_part`, of some of them."""
         patients, records = max(0, cohort.patients), max(0, cohort.records)
-        table = RiskTable.from_statistics(cohort).recalibrate(recalibration)
+        table = RiskTable.from_statistics(cohort)
         if not table.is_informative:
             return cls(patients=patients, records=records, metrics=dict(_divide_sums(cohort)))
         return cls(
@@ -95,9 +93,8 @@ class CohortCounts(ResponseModel):
 class Validation(ResponseModel):
     """A model's metrics on the test patients of all networks that have reported. It prints as a table.
 
-    Risks are those after `recalibration`, which was fitted to the hospitals' validation parts and which
-    exports apply. It is null if those show no need for one. `external_sites` counts the `sites` that only
-    validate. `cohort` describes all records of the hospitals that it counts.
+    `external_sites` counts the `sites` that only validate. `cohort` describes all records of the hospitals
+    that it counts. Nobody can verify a report, so no prediction depends on this result.
     """
 
     task_digest: Digest
@@ -108,23 +105,27 @@ class Validation(ResponseModel):
     overall: CohortResult
     networks: dict[str, NetworkResult]
     subgroups: dict[str, dict[str, CohortResult]]
-    recalibration: Recalibration | None
-    before_recalibration: CohortResult | None
     cohort: CohortCounts | None
+
+    @model_validator(mode="before")
+    @classmethod
+    def _refuse_recalibrated(cls, fields: object) -> object:
+        if isinstance(fields, dict) and fields.get("recalibration"):
+            raise ValueError(
+                "its metrics assume a recalibration by release 0.2.0, which no longer applies: download it "
+                "again from an upgraded hub, or delete it"
+            )
+        return fields
 
     @classmethod
     def combine(cls, reports: Mapping[str, NetworkValidation]) -> Self:
         """Add up the networks' reports, given by name. Raises `ValueError` unless all are about one model."""
         ((task_digest, model_digest),) = {(each.task_digest, each.model_digest) for each in reports.values()}
         total = ValidationStatistics.total([each.statistics for each in reports.values()])
-        recalibration = _fit_recalibration([each.statistics.heldout for each in reports.values()])
-        is_changed = recalibration != Recalibration()
         cohorts = [each.cohort for each in reports.values() if each.cohort is not None]
 
         def compute_all(groups: Mapping[str, CohortStatistics]) -> dict[str, CohortResult]:
-            return {
-                name: CohortResult.compute(each, recalibration, is_part=True) for name, each in groups.items()
-            }
+            return {name: CohortResult.compute(each, is_part=True) for name, each in groups.items()}
 
         return cls(
             task_digest=task_digest,
@@ -132,20 +133,18 @@ class Validation(ResponseModel):
             sites=total.sites,
             external_sites=total.external_sites,
             absent_sites=sum((Counter(each.absent_sites) for each in reports.values()), Counter()),
-            overall=CohortResult.compute(total.test, recalibration),
+            overall=CohortResult.compute(total.test),
             networks={
                 name: NetworkResult(
                     sites=each.statistics.sites,
                     external_sites=each.statistics.external_sites,
                     absent_sites=each.absent_sites,
-                    result=CohortResult.compute(each.statistics.test, recalibration, is_part=True),
+                    result=CohortResult.compute(each.statistics.test, is_part=True),
                     hospitals=compute_all(each.hospitals),
                 )
                 for name, each in reports.items()
             },
             subgroups={column: compute_all(groups) for column, groups in total.subgroups.items()},
-            recalibration=recalibration if is_changed else None,
-            before_recalibration=CohortResult.compute(total.test, Recalibration()) if is_changed else None,
             cohort=CohortCounts.from_source(DatasetStatistics.total(cohorts)) if cohorts else None,
         )
 
@@ -181,15 +180,6 @@ class Validation(ResponseModel):
             yield "too few test patients or events for any metric: add hospitals that only validate"
         elif not all(each.metrics for _, each in self._list_cohorts()):
             yield "-: too few patients or events for a value of its own; they count in the overall ones"
-        if (change := self.recalibration) is not None:
-            yield f"recalibrated: log odds × {change.slope:.2f} {change.intercept:+.2f}"
-
-
-def _fit_recalibration(networks: Sequence[CohortStatistics]) -> Recalibration:
-    """Fit the networks' validation parts. Reports cannot be verified, so no single one may force a change."""
-    fitted = RiskTable.from_statistics(CohortStatistics.total(networks)).fit_recalibration()
-    gains = sorted(RiskTable.from_statistics(each).compute_gain(fitted) for each in networks)
-    return fitted if sum(gains[:-1]) >= 0 else Recalibration()
 
 
 def _divide_sums(cohort: CohortStatistics) -> Iterator[tuple[str, Estimate]]:

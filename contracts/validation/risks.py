@@ -12,11 +12,10 @@ import math
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from functools import cached_property
-from typing import Annotated, Self
+from typing import Self
 
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
-from pydantic import Field
 
 from contracts.api.base import ResponseModel
 from contracts.validation.estimates import Z_95, Estimate
@@ -36,11 +35,12 @@ _MAX_NEWTON_STEPS = 60
 _MIN_SLOPE, _MAX_SLOPE = 0.05, 20.0
 
 
-class Recalibration(ResponseModel):
+@dataclass(frozen=True)
+class Recalibration:
     """Turns a model's log odds into `intercept + slope × log odds`. The order of the patients stays."""
 
-    intercept: Annotated[float, Field(ge=-1000, le=1000)] = 0.0
-    slope: Annotated[float, Field(ge=_MIN_SLOPE, le=_MAX_SLOPE)] = 1.0
+    intercept: float = 0.0
+    slope: float = 1.0
 
 
 class RocPoint(ResponseModel):
@@ -127,7 +127,7 @@ class RiskTable:
         return replace(self, log_odds_CQ=recalibration.intercept + recalibration.slope * self.log_odds_CQ)
 
     def fit_recalibration(self) -> Recalibration:
-        """Return a logistic recalibration (Cox 1958), as far as the outcomes show a need for one.
+        """Return a logistic recalibration (Cox 1958) of exact records, as far as they show a need for one.
 
         A few dozen events would make a calibrated model worse. So a correction within its own 95% interval
         is dropped, and a larger one is shrunk (the non-negative garrote, Breiman 1995).
@@ -142,22 +142,9 @@ class RiskTable:
         if (fit := self.recalibrate(scaled)._regress(fits_slope=False)) is None:
             return Recalibration()
         (shift,), (error,) = fit
-        if self._is_crowded_C[0 if shift < 0 else -1]:
-            # The outer bins are open, so the risks may already lie that far out.
-            return Recalibration()
-        error = math.hypot(error, self._binning_error)
         # With another slope, the old intercept is nothing to fall back on.
         intercept = scaled.intercept + (_shrink(shift, error) if slope == 1 else shift)
         return Recalibration(intercept=round(intercept, 4), slope=round(slope, 4))
-
-    def compute_gain(self, recalibration: Recalibration) -> float:
-        """Return the nats by which a recalibration lowers the summed loss. Any table is large enough."""
-        before_CQ, after_CQ = self.log_odds_CQ, self.recalibrate(recalibration).log_odds_CQ
-        per_event_C, per_non_event_C = (
-            (np.logaddexp(0, sign * before_CQ) - np.logaddexp(0, sign * after_CQ)).mean(axis=1)
-            for sign in (-1, 1)
-        )
-        return float(per_event_C @ self.events_C + per_non_event_C @ self.non_events_C)
 
     def compute_metrics(self) -> dict[str, Estimate]:
         """Return `auroc`, `auprc`, `brier`, `oe_ratio`, `calibration_slope`, `prevalence` and `mean_risk`.

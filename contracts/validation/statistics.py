@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from statistics import fmean
 from typing import Annotated, Literal, Self, TypeVar
 
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import BaseModel, ConfigDict, Field, model_validator
 
 from contracts.api.base import Name, StrictInteger
 from contracts.api.statistics import DatasetStatistics
@@ -108,15 +108,21 @@ class ValidationStatistics(_Report):
     """A model's results at one or more hospitals.
 
     `test` covers patients who neither trained nor voted, and `subgroups` divides them by column and group.
-    `heldout` has the risks of the validation part, and serves only to recalibrate. `external_sites` counts
-    the `sites` that only validate, all of whose patients are test patients.
+    `external_sites` counts the `sites` that only validate, all of whose patients are test patients.
     """
 
     sites: _Sites
     external_sites: _Sites = 0
     test: CohortStatistics
     subgroups: Annotated[dict[_Text, _Groups], Field(max_length=8), _CLOSED] = {}
-    heldout: CohortStatistics = CohortStatistics()
+
+    @model_validator(mode="before")
+    @classmethod
+    def _ignore_heldout(cls, fields: object) -> object:
+        """Read the reports that hubs and nodes stored under 0.2.0. Their `heldout` served to recalibrate."""
+        if isinstance(fields, dict):
+            return {name: value for name, value in fields.items() if name != "heldout"}
+        return fields
 
     @classmethod
     def total(cls, parts: Sequence[Self]) -> "ValidationStatistics":
@@ -128,7 +134,6 @@ class ValidationStatistics(_Report):
             subgroups=_total_by_key(
                 (each.subgroups for each in parts), lambda each: _total_by_key(each, CohortStatistics.total)
             ),
-            heldout=CohortStatistics.total([each.heldout for each in parts]),
         )
 
 

@@ -129,8 +129,7 @@ def evaluate_rounds(run: Run, data: DataSource, hub: Client) -> Evaluation:
             hub.download(each.model_digest, file := Path(folder, f"{each.round}.safetensors"))
             earlier[f"{ROUND_PREFIX}{each.round}"] = file
         samples = _NUM_SAMPLES if run.spec.data.tags.generates_text else 0
-        # Only the last model could be recalibrated, which would bend the curve.
-        found = run.evaluate(data, compare=earlier, num_generated=0, num_samples=samples, recalibration=False)
+        found = run.evaluate(data, compare=earlier, num_generated=0, num_samples=samples)
     models = {name: found.models[name] for name in (BASE, *earlier, FEDERATED)} | found.models
     metrics = (name for name in ("accuracy", LOSS) if name in found.metrics)
     return found.model_copy(update={"models": models}).select(*metrics)

@@ -47,7 +47,7 @@ def download(
     out: Annotated[Path, typer.Option(help="The folder to write.")],
     model: Annotated[str | None, typer.Option(help="The model's digest. Default: the task's latest.")] = None,
 ) -> CommandResult:
-    """Download a model with its task spec and its validation, whose recalibration exports apply."""
+    """Download a model with its task spec and its validation."""
     found = next((each for each in api.models(task) if model in (None, each.digest)), None)
     if found is None:
         raise bad_input(f"task {task} has no such model; see `collegium api list_models`", "unknown_model")
@@ -59,7 +59,7 @@ def download(
     return CommandResult(
         {"digest": found.digest, "folder": str(out), "is_validated": validation is not None},
         f"downloaded the model of round {found.round} to {out}\n"
-        f"{validation or 'no network has validated it yet; a later download may bring a recalibration'}",
+        f"{validation or 'no network has validated it yet'}",
     )
 
 

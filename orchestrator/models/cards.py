@@ -13,8 +13,6 @@ LIMITS: dict[CardLimitation, str] = {
     "`collegium verify`.",
     "reports_missing": "The last report of a network that trained this model cannot be read.",
     "not_validated": "No network has validated this model on its test patients.",
-    "recalibrated": "The model's file alone gives miscalibrated risks. Keep `validation.json` next to it, so "
-    "that predictions and exports apply the recalibration.",
 }
 
 

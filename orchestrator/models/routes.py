@@ -53,7 +53,7 @@ def report_validation(
 
 @router.get("/tasks/{task}/validation", responses={409: {}})
 def get_validation(task: TaskInPath, services: ServicesDep, model: ModelInQuery = None) -> Validation:
-    """Get a model's metrics on the networks' test patients, and its recalibration."""
+    """Get a model's metrics on the networks' test patients."""
     with services.database.read() as unit:
         return require_validation(unit, task, model)
 

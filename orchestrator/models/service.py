@@ -84,7 +84,6 @@ def build_model_card(
         ancestors,
     )
     limits: dict[CardLimitation, bool] = {
-        "recalibrated": model.validation is not None and model.validation.is_recalibrated,
         "reports_unchecked": True,
         "no_clinical_validation": True,
         "aggregates_unchecked": bool(unit[AggregateRepository].list_unchecked(ancestors)),

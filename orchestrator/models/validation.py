@@ -5,7 +5,9 @@ reports themselves, with their risk bins, are never served.
 """
 
 from collections import Counter
+from collections.abc import Mapping
 from dataclasses import dataclass, field
+from typing import Any
 
 from sqlalchemy import select
 
@@ -68,11 +70,8 @@ class ValidationService:
         digests = {each.node: each.report_digest for each in rows}
         if stored is not None and stored.report_digests == digests:
             return
-        result = Validation.combine(
-            {each.node: NetworkValidation.model_validate_json(each.report) for each in rows}
-        )
         record = ValidationRecord(
-            task, model, digests, _summarize(result).model_dump(), result.model_dump_json()
+            task, model, digests, *combine_reports({each.node: each.report for each in rows})
         )
         with self.database.write() as unit:
             current = query.with_only_columns(ValidationReport.node, ValidationReport.report_digest)
@@ -111,6 +110,14 @@ def load_validation(unit: UnitOfWork, task: int, model: str) -> Validation:
     return result.model_copy(update={"networks": dict(sorted(networks.items()))})
 
 
+def combine_reports(reports: Mapping[str, str]) -> tuple[dict[str, Any], str]:
+    """Return the `summary` and the `result` of a `ValidationRecord`, given the stored reports by node."""
+    result = Validation.combine(
+        {node: NetworkValidation.model_validate_json(each) for node, each in reports.items()}
+    )
+    return _summarize(result).model_dump(), result.model_dump_json()
+
+
 def _summarize(result: Validation) -> ValidationSummaryResponse:
     metrics = (MetricResponse.from_source(each, name=name) for name, each in result.overall.metrics.items())
     return ValidationSummaryResponse(
@@ -118,7 +125,6 @@ def _summarize(result: Validation) -> ValidationSummaryResponse:
         sites=result.sites,
         patients=result.overall.patients,
         metric=next(metrics, None),
-        is_recalibrated=result.recalibration is not None,
     )
 
 

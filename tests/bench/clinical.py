@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 from statistics import fmean
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import numpy as np
 import pandas as pd
@@ -29,7 +29,6 @@ from sklearn.preprocessing import OneHotEncoder, StandardScaler
 
 import collegium
 from contracts.validation.results import CohortResult
-from contracts.validation.risks import Recalibration
 from contracts.validation.statistics import CohortStatistics
 from tests.bench._rows import Row, format_relaxed_rules
 from tests.bench._scenarios import SEEDS
@@ -38,7 +37,7 @@ from tests.bench._studies import Study, has_data, read_eicu, read_stroke_trial
 from tests.support.exports import run_onnx
 from tests.support.kind_data import make_follow_up
 from tier_local.learning.training.task_model import LOG_ODDS
-from tier_local.site import mechanisms
+from tier_local.site import handlers, mechanisms
 from tier_local.site.validation import Cohort
 
 _COX_PENALTY = 0.1
@@ -103,15 +102,20 @@ def _compare(
 ) -> tuple[dict[str, float], str]:
     """Train, validate also at the test patients' hospitals, and export. Also return the relaxed rules."""
     name, sites = "summarize_privately" if private else "summarize_in_groups", []
-    summarize = getattr(mechanisms, name)
+    summarize, validate = Mock(wraps=getattr(mechanisms, name)), handlers._Handlers._validate
 
-    def observe(kind: Any, test: Cohort, heldout: Cohort | None, settings: Any) -> Any:
-        statistics = summarize(kind, test, heldout, settings)
-        if statistics.test.risks:
-            sites.append(_SiteValidation(test, statistics.test, has_trained=bool(heldout)))
-        return statistics
+    def observe(*arguments: Any) -> Any:
+        result = validate(*arguments)
+        if (statistics := result.statistics).test.risks:
+            _, test, _ = summarize.call_args.args
+            sites.append(_SiteValidation(test, statistics.test, has_trained=not statistics.external_sites))
+        return result
 
-    with tempfile.TemporaryDirectory() as folder, patch.object(mechanisms, name, observe):
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        patch.object(mechanisms, name, summarize),
+        patch.object(handlers._Handlers, "_validate", observe),
+    ):
         trained = study.simulate(seed, Path(folder, "run"), private=private, external=study.test)
         # The file takes numbers as floats. Missing codes and categories stay as published.
         rows = [
@@ -122,12 +126,12 @@ def _compare(
         ]
         validation = trained.validation
     died, own = [row["died"] == "yes" for row in study.test], [each for each in sites if each.has_trained]
-    tenths = CohortResult.compute(CohortStatistics.total([each.reported for each in own]), Recalibration())
+    tenths = CohortResult.compute(CohortStatistics.total([each.reported for each in own]))
     assert private or validation.overall.records == sum(len(each.records) for each in sites)
     sys.stderr.write(
         f"seed {seed}: AUROC {roc_auc_score(died, risks):.3f}, pooled {roc_auc_score(died, pooled):.3f}; "
         f"risk {risks.mean():.3f}, pooled {pooled.mean():.3f}, observed {fmean(died):.3f}; "
-        f"{validation.recalibration!r}; {len(sites)} sites validated {validation.overall.records} records\n"
+        f"{len(sites)} sites validated {validation.overall.records} records\n"
     )
     return {
         "auroc_gap": roc_auc_score(died, pooled) - roc_auc_score(died, risks),

@@ -45,7 +45,7 @@ def test_from_the_model_page_to_the_report(tabs: Tabs, tmp_path: Path) -> None:
         with page.expect_download() as download:
             page.get_by_role("link", name="Validation").click()
         assert download.value.suggested_filename == VALIDATION_FILE
-        assert Validation.model_validate_json(download.value.path().read_bytes()).recalibration.intercept < -1
+        assert Validation.model_validate_json(download.value.path().read_bytes()).model_digest == model
 
         page.get_by_role("link", name="Study report").click()
         expect(page.locator(".flow")).to_have_css("display", "grid")

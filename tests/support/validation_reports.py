@@ -58,7 +58,6 @@ def build_report(
             external_sites=1,
             test=CohortStatistics.total([large, small, unnamed]),
             subgroups={"age": {"< 50": unnamed, "≥ 50": CohortStatistics.total([large, small])}},
-            heldout=CohortStatistics() if each else draw_risks(600, seed, bias),
         ),
         hospitals={"general": large, "rural": small},
         absent_sites={"refused": 1},

@@ -49,7 +49,7 @@ RunArgument = Annotated[
     ),
 ]
 RecalibrationOption = Annotated[
-    bool, typer.Option(help="Apply the hospital's own recalibration, or else the consortium's.")
+    bool, typer.Option(help="Apply the hospital's own recalibration, if it has one.")
 ]
 ThreadsOption = Annotated[
     int | None, typer.Option(min=1, help="Number of CPU threads. Default: one per core.")

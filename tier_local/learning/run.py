@@ -3,7 +3,7 @@
     task.json                  the task's spec
     adapter.safetensors        the federated model
     run.json                   the columns, the rounds and the relaxed rules
-    validation.json            the federated model's metrics at all hospitals, and its recalibration
+    validation.json            the federated model's metrics at all hospitals
     recalibration.json         a hospital's own recalibrations, by the model's digest
     adapters/NAME.safetensors  the baselines
     hospitals/NETWORK/NAME/    each hospital's own run, if it personalized the model
@@ -137,7 +137,7 @@ class Run:
     """A trained model with any baselines. `collegium.simulate` returns one, and `Run.load` opens one.
 
     A hospital's own run has the models `alone`, `shared` and `personalized`, which all use its label offsets.
-    `evaluate`, `predict` and `export` apply the recalibration from `recalibrate`, or else from `validation`.
+    `evaluate`, `predict` and `export` apply the recalibration from `recalibrate`, and no other.
 
     Its methods raise `InvalidInputError` if a file is unreadable or does not fit the task.
 
@@ -238,7 +238,7 @@ class Run:
             return None
         if self._is_validated_by(validation := _read_json(Validation, file, "the validation")):
             return validation
-        print_status(f"warning: {file} is of another model, so it and its recalibration do not apply")
+        print_status(f"warning: {file} is of another model, so it is ignored")
         return None
 
     def read_comparison(self) -> Evaluation:
@@ -316,7 +316,7 @@ class Run:
                 f"needs at least {MIN_EVENTS}, and about 100 to be precise"
             )
         with progress_bars() as update:
-            start = self._find_common_calibration(name)
+            start = self._label_offsets
             fitted = fit_calibration(kind, self._model, tensors, own, start, partial(update, "recalibrating"))
         if fitted and fitted.scale < _FLAT_SLOPE * (start or Calibration()).scale:
             print_status(
@@ -589,23 +589,18 @@ class Run:
 
     def _find_calibration(self, adapter: str, with_recalibration: bool) -> Calibration | None:
         if not with_recalibration or adapter not in self.adapters:
-            return self._contents.owner.calibration if self._contents.owner else None
+            return self._label_offsets
         if (own := self._read_recalibrations()) and (digest := file_digest(self.adapters[adapter])) in own:
             return own[digest]
         if own and not own.keys() & set(map(file_digest, self.adapters.values())):
             print_status(
                 f"warning: {self.folder / RECALIBRATION_FILE} is of another model, and does not apply"
             )
-        return self._find_common_calibration(adapter)
+        return self._label_offsets
 
-    def _find_common_calibration(self, adapter: str) -> Calibration | None:
-        """Return what applies without `recalibrate`: a hospital's offsets, or the consortium's result."""
-        if self._contents.owner is not None:
-            return self._contents.owner.calibration
-        is_risk_model = adapter == FEDERATED and len(self.spec.data.labels or ()) == 2
-        if is_risk_model and (validation := self.validation) and validation.recalibration:
-            return Calibration().recalibrate(validation.recalibration, "the hospitals' held-out records")
-        return None
+    @property
+    def _label_offsets(self) -> Calibration | None:
+        return self._contents.owner.calibration if self._contents.owner else None
 
     def _read_recalibrations(self) -> dict[str, Calibration]:
         if not (file := self.folder / RECALIBRATION_FILE).exists():

@@ -5,7 +5,8 @@ one after the other, so their total needs Rényi differential privacy (arXiv:200
 
 Within a task, a patient is trained on, held out or tested on, but only one of these. The task costs the most
 expensive of the three, plus the statistics, which count everyone. Training includes one count of its
-patients' labels. A validation costs the held-out patients as much as a vote.
+patients' labels. A validation is charged to the held-out patients as a vote, although it leaves them out:
+the noise of existing specs was chosen that way.
 
 Opacus imports torch, so it is imported only when needed.
 """

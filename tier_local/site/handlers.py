@@ -13,7 +13,7 @@ from typing import Any, assert_never
 
 from contracts.job import PARENT
 from contracts.task.communication import compresses_inner_rounds
-from contracts.task.data import get_strata, predicts_risk
+from contracts.task.data import get_strata
 from tier_local.common.devices import require_attention
 from tier_local.common.errors import InvalidInputError
 from tier_local.common.report import Progress
@@ -233,13 +233,9 @@ class _Handlers:
         model = load_model(permit, self.cache, adapter, progress)
         assert model.learner is not None
         selection = permit.records(model.kind, self.cache.records).selection
-        test, heldout = (
-            score_records(permit.spec, model.learner, adapter, part, progress)
-            for part in (selection.test, selection.heldout)
-        )
+        test = score_records(permit.spec, model.learner, adapter, selection.test, progress)
         model.log_incidents(permit.site)
-        has_heldout = predicts_risk(permit.spec.data) and not selection.is_external
-        statistics = permit.mechanism.validate(model.kind, test, heldout if has_heldout else None)
+        statistics = permit.mechanism.validate(model.kind, test)
         return results.Performance(
             statistics.model_copy(update={"external_sites": int(selection.is_external)}),
             may_be_named="site_report" in permit.read_policy().destinations,

@@ -107,8 +107,8 @@ class Mechanism(ABC):
         """Count the records by label and by feature."""
 
     @abstractmethod
-    def validate(self, kind: AnyKind, test: Cohort, heldout: Cohort | None) -> ValidationStatistics:
-        """Sum a model's results. `heldout` is None if the hospital takes no part in a recalibration."""
+    def validate(self, kind: AnyKind, test: Cohort) -> ValidationStatistics:
+        """Sum a model's results on the test patients."""
 
     @property
     def _strata(self) -> tuple[str, ...]:
@@ -191,8 +191,8 @@ class _Plain(Mechanism):
         min_records = self._scope.require_policy().min_group_records
         return compute_statistics(bins, self._strata, binned, excluded, min_records)
 
-    def validate(self, kind: AnyKind, test: Cohort, heldout: Cohort | None) -> ValidationStatistics:
-        return summarize_in_groups(kind, test, heldout, self._scope.require_policy().min_group_records)
+    def validate(self, kind: AnyKind, test: Cohort) -> ValidationStatistics:
+        return summarize_in_groups(kind, test, self._scope.require_policy().min_group_records)
 
 
 @dataclass(frozen=True)
@@ -305,8 +305,8 @@ class _Private(Mechanism):
     def count(self, bins: BinNames, binned: Sequence[BinnedRecord], excluded: Excluded) -> DatasetStatistics:
         return compute_private_statistics(bins, self._strata, binned, excluded, self._settings)
 
-    def validate(self, kind: AnyKind, test: Cohort, heldout: Cohort | None) -> ValidationStatistics:
-        return summarize_privately(kind, test, heldout, self._settings)
+    def validate(self, kind: AnyKind, test: Cohort) -> ValidationStatistics:
+        return summarize_privately(kind, test, self._settings)
 
     @property
     def _cost(self) -> int:

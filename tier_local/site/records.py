@@ -8,7 +8,6 @@ from typing import Literal
 
 from contracts.digests import sha256_digest
 from contracts.job import JobKind
-from contracts.task.data import predicts_risk
 from tier_local.common.errors import InvalidInputError, PolicyRefusalError
 from tier_local.common.rules import Rule
 from tier_local.learning.data.records import (
@@ -224,9 +223,7 @@ class RecordStore:
         if self._validates_only():
             everything = read("train") + read("evaluate") + read("test")
             return Selection(test=self.without_used(everything, ()), is_external=True)
-        heldout = read("evaluate")
-        selection = Selection(test=self.without_used(read("test"), heldout.records))
-        return replace(selection, heldout=heldout) if predicts_risk(self._scope.spec.data) else selection
+        return Selection(test=self.without_used(read("test"), read("evaluate").records))
 
     def without_used(self, test: Dataset, others: Sequence[Record]) -> Dataset:
         """Leave out the test patients who are among `others`, or trained or voted in an earlier export."""

@@ -100,9 +100,7 @@ def score_records(
     ]
 
 
-def summarize_in_groups(
-    kind: AnyKind, test: Cohort, heldout: Cohort | None, min_patients: int
-) -> ValidationStatistics:
+def summarize_in_groups(kind: AnyKind, test: Cohort, min_patients: int) -> ValidationStatistics:
     """Sum the results so that every value describes `min_patients` or more."""
     # Only some records may have a score, and its subgroups must not isolate a few of those either.
     shown = {
@@ -135,18 +133,13 @@ def summarize_in_groups(
         }
         for column, groups in _suppress_subgroups(kind.data, test, min_patients)
     }
-    return ValidationStatistics(
-        sites=1, test=summarize(test), subgroups=subgroups, heldout=summarize(heldout or ())
-    )
+    return ValidationStatistics(sites=1, test=summarize(test), subgroups=subgroups)
 
 
-def summarize_privately(
-    kind: AnyKind, test: Cohort, heldout: Cohort | None, settings: DifferentialPrivacy
-) -> ValidationStatistics:
+def summarize_privately(kind: AnyKind, test: Cohort, settings: DifferentialPrivacy) -> ValidationStatistics:
     """Sum the results of one record per patient, with Gaussian noise.
 
-    The totals get half of the test patients' budget, and the subgroup columns share the rest. A held-out
-    patient pays as for one vote.
+    The totals get half of the test patients' budget, and the subgroup columns share the rest.
     """
     columns, noise = dict(_divide(kind.data, test)), settings.validation_noise_multiplier
     summarize = _count_with_noise if predicts_risk(kind.data) else _sum_with_noise
@@ -160,9 +153,6 @@ def summarize_privately(
             column: {name: summarize(kind, each, group_noise) for name, each in groups.items()}
             for column, groups in columns.items()
         },
-        heldout=CohortStatistics()
-        if heldout is None
-        else summarize(kind, heldout, settings.vote_noise_multiplier),
     )
 
 

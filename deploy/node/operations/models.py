@@ -98,9 +98,9 @@ def _save_model(
                 (out / name).unlink(missing_ok=True)
     spec, adapter = out / "task.json", out / "adapter.safetensors"
     note = (
-        f"keep {VALIDATION_FILE} with the model: it has the metrics and any recalibration"
+        f"{VALIDATION_FILE} has its metrics"
         if result.is_validated
-        else "no network has validated this model yet; a later fetch may bring a recalibration"
+        else "no network has validated this model yet"
     )
     return CommandResult(
         result.model_dump() | {"task": str(spec), "adapter": str(adapter)},
@@ -129,7 +129,7 @@ def fetch_model(node: NodeInstallation, task: TaskId) -> Deferred[FetchedModel]:
 def download_model_file(caller: Caller, task: TaskId, file: Annotated[ModelFile, InUrl("Its name.")]) -> Path:
     """Download a file of the model that was fetched last. PEFT loads the two named `adapter_*`.
 
-    `validation.json` has the metrics, and any recalibration that predictions and exports must apply.
+    `validation.json` has the metrics.
     """
     if not (path := _get_model_folder(caller.settings_file, task) / file).exists():
         if file == VALIDATION_FILE:

@@ -535,7 +535,6 @@ limitation-aggregates_unchecked = Der Hub hat nicht jede Runde dieses Modells na
 limitation-no_differential_privacy = Die Aufgabe hat keine Differential Privacy; das Modell kann daher Datensätze preisgeben.
 limitation-reports_missing = Die Trainingsberichte einiger Verbünde sind nicht lesbar.
 limitation-not_validated = Kein Verbund hat das Modell an seinen Testpersonen validiert.
-limitation-recalibrated = Die Modelldatei allein liefert falsch kalibrierte Risiken. Legen Sie <code>validation.json</code> daneben, damit Vorhersagen und Exporte die Rekalibrierung anwenden.
 
 ## Validation
 
@@ -549,7 +548,6 @@ validation = Validierung
 validation-sites = Kliniken: { $n }, davon nur validierend: { $external }
 validation-hint = Laut den Verbünden, an Personen, deren Daten weder dem Training noch den Abstimmungen dienten.
 validation-noise = Die Anzahlen enthalten Rauschen für Differential Privacy; die Intervalle berücksichtigen es.
-validation-recalibrated = Die Risiken wurden an anderen Personen rekalibriert (Steigung { $slope }, Achsenabschnitt { $intercept }).
 validation-pending = Die Verbünde validieren das letzte Modell, wenn die Aufgabe endet. Ein Operator kann das auch mit <code>{ $command }</code> starten.
 validation-missing = <strong>Noch keine Ergebnisse von { $names }.</strong> Ein Operator sendet sie mit <code>{ $command }</code>.
 validation-missed = <strong>Keine Ergebnisse von { $names }.</strong>
@@ -558,7 +556,6 @@ validation-absent-failed = Kliniken mit fehlgeschlagener Validierung: { $n }.
 validation-absent-refused = Kliniken, die abgelehnt haben: { $n }.
 validation-repeat = Sie gehören zu { $names }. Ein Operator fragt sie mit <code>{ $command }</code> erneut an.
 validated = validiert
-before-recalibration = Vor Rekalibrierung
 same-risk-for-all = Baseline: ein Risiko für alle
 by-site = Nach Verbund und Klinik
 by-site-hint = nur Kliniken, die zustimmen, werden genannt

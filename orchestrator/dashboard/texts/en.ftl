@@ -535,7 +535,6 @@ limitation-aggregates_unchecked = The hub has not recomputed every round of this
 limitation-no_differential_privacy = The task has no differential privacy, so the model may reveal records.
 limitation-reports_missing = Some networks' training reports cannot be read.
 limitation-not_validated = No network has validated the model on its test patients.
-limitation-recalibrated = The model's file alone gives miscalibrated risks. Keep <code>validation.json</code> next to it, so that predictions and exports apply the recalibration.
 
 ## Validation
 
@@ -549,7 +548,6 @@ validation = Validation
 validation-sites = Hospitals: { $n }, of which only validating: { $external }
 validation-hint = As reported by the networks, on patients whose records served neither for training nor for votes.
 validation-noise = Counts carry noise for differential privacy, which the intervals include.
-validation-recalibrated = The risks were recalibrated on other patients (slope { $slope }, intercept { $intercept }).
 validation-pending = Networks validate the last model when the task ends. An operator can also start that with <code>{ $command }</code>.
 validation-missing = <strong>No results yet from { $names }.</strong> An operator sends them with <code>{ $command }</code>.
 validation-missed = <strong>No results from { $names }.</strong>
@@ -558,7 +556,6 @@ validation-absent-failed = Hospitals where the validation failed: { $n }.
 validation-absent-refused = Hospitals that refused: { $n }.
 validation-repeat = They belong to { $names }. An operator asks them again with <code>{ $command }</code>.
 validated = validated
-before-recalibration = Before recalibration
 same-risk-for-all = Baseline: one risk for all
 by-site = By network and hospital
 by-site-hint = only hospitals that consent are named

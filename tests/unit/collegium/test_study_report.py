@@ -33,9 +33,8 @@ def test_the_report_has_every_item_result_and_digest() -> None:
     html = Study(SPEC, validation).render()
     items = " ".join(re.findall(r'class="item">([^<]*)', html))
     assert set(map(int, re.findall(r"\d+", items))) == set(range(1, 28))
-    for result in (validation.overall, validation.before_recalibration):
-        for each in result.metrics.values():
-            assert f"{each.value:.3f} ({each.low:.3f} to {each.high:.3f})" in html
+    for each in validation.overall.metrics.values():
+        assert f"{each.value:.3f} ({each.low:.3f} to {each.high:.3f})" in html
     for text in (SPEC.digest, REPORT.model_digest, "6,190 records", "40 excluded", "4,230", "5,700"):
         assert text in html
     assert not re.search(r"<script|<link|src=|href=|url\(", html)
@@ -151,7 +150,7 @@ def draw_extremes(rng: random.Random) -> CohortStatistics:
 def test_extreme_reports_give_a_result_that_can_be_stored_and_shown(seed: int) -> None:
     rng, reports = random.Random(seed), {}
     for name in "ab"[: 1 + seed % 2]:
-        statistics = ValidationStatistics(sites=0, test=draw_extremes(rng), heldout=draw_extremes(rng))
+        statistics = ValidationStatistics(sites=0, test=draw_extremes(rng))
         labels = {f"{name}{number}": MAX_COUNT for number in range(600)}
         cohort = COHORT.model_copy(update={"records": rng.choice([0, MAX_COUNT]), "labels": labels})
         changes = {"statistics": statistics, "hospitals": {"h": draw_extremes(rng)}, "cohort": cohort}

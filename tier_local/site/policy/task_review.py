@@ -20,7 +20,14 @@ from contracts.task.data import (
 from contracts.task.privacy import DifferentialPrivacy
 from contracts.task.training import BUILTIN_TRAINER
 from tier_local.site.policy.budgets import count_granted_results, find_exceeded_daily_limit
-from tier_local.site.policy.schema import MAX_DELTA, MAX_EPSILON_PER_TASK, ROUND_USES, Grant, Policy, find_masking_refusals
+from tier_local.site.policy.schema import (
+    MAX_DELTA,
+    MAX_EPSILON_PER_TASK,
+    ROUND_USES,
+    Grant,
+    Policy,
+    find_masking_refusals,
+)
 
 MIN_STEPS = 10
 MIN_BATCH_SIZE = 8
@@ -200,7 +207,9 @@ def find_risks(spec: TaskSpec, policy: Policy) -> list[Risk]:
 
 def _privacy_risks(privacy: DifferentialPrivacy) -> Iterator[Risk]:
     if privacy.epsilon > MAX_EPSILON_PER_TASK or privacy.delta > MAX_DELTA:
-        yield Risk("weak_privacy", f"An ε above {MAX_EPSILON_PER_TASK} or a δ above {MAX_DELTA:g} guarantees little.")
+        yield Risk(
+            "weak_privacy", f"An ε above {MAX_EPSILON_PER_TASK} or a δ above {MAX_DELTA:g} guarantees little."
+        )
     if privacy.unit == "record":
         yield Risk(
             "record_unit",

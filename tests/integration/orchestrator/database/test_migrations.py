@@ -5,25 +5,32 @@ from hashlib import sha256
 from pathlib import Path
 
 import pytest
+from alembic import command
 from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
 from alembic.script import ScriptDirectory
+from sqlalchemy import insert, select
 from sqlalchemy.dialects import postgresql
 from sqlalchemy.schema import CreateIndex, CreateTable
 from typer.testing import CliRunner
 
 from collegium.cli.main import app
 from collegium.common.database.engine import open_engine
+from contracts.digests import ZERO_DIGEST
+from contracts.validation.results import Validation
 from orchestrator.database.tables import all_tables
 from orchestrator.migrations.migrate import alembic_config, migrate
 from orchestrator.migrations.revision import UnknownSchemaError, is_migrated, revisions
+from orchestrator.models.tables import ValidationRecord, ValidationReport
 from tests.formats.saved_states import load_folder
 from tests.formats.schemas import STATES
 from tests.support.databases import Databases, all_rows
+from tests.support.validation_reports import build_report
 
 SCHEMAS = {
     "0113": "e38982198cf07653",
     "0114": "66c99319e49cb5d1",
+    "0115": "66c99319e49cb5d1",
 }
 """Schema digests by revision. A released digest never changes: add a migration and a new entry."""
 
@@ -74,6 +81,28 @@ def test_first_release_is_migrated_to_the_schema_of_the_models(tmp_path: Path) -
     with engine.begin() as connection:
         assert compare_metadata(MigrationContext.configure(connection), all_tables()) == []
     engine.dispose()
+
+
+def test_a_recalibrated_validation_is_computed_again(tmp_path: Path, databases: Databases) -> None:
+    url, config, key = databases.empty(tmp_path), alembic_config(), {"task": 1, "model_digest": ZERO_DIGEST}
+    report = build_report(ZERO_DIGEST, ZERO_DIGEST)
+    stored = report.model_dump()
+    stored["statistics"]["heldout"] = stored["statistics"]["test"]
+    migrate(url)
+    engine = open_engine(url)
+    with engine.begin() as connection:
+        config.attributes["connection"] = connection
+        command.stamp(config, "0114")
+        row = {"node": "north", "report_digest": ZERO_DIGEST, "report": json.dumps(stored)}
+        connection.execute(insert(ValidationReport).values(key | row))
+        row = {"report_digests": {}, "summary": {}, "result": '{"recalibration": {"intercept": -9}}'}
+        connection.execute(insert(ValidationRecord).values(key | row))
+    migrate(url)
+    with engine.begin() as connection:
+        summary, result = connection.execute(select(ValidationRecord.summary, ValidationRecord.result)).one()
+    engine.dispose()
+    assert Validation.model_validate_json(result) == Validation.combine({"north": report})
+    assert summary["nodes"] == ["north"]
 
 
 def test_every_table_is_defined_in_a_tables_module() -> None:

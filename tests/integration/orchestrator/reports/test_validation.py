@@ -54,7 +54,7 @@ def test_the_latest_reports_add_up_and_come_with_their_model(
     assert client.validation(1) == expected
     assert "non_events" not in rig.auditor.get("/v1/tasks/1/validation").text
     assert len(rig.get("/v1/audit?operation=report_validation")["items"]) == 3
-    assert "recalibrated" in rig.get(f"/v1/models/{expected.model_digest}")["limits"]
+    assert "not_validated" not in rig.get(f"/v1/models/{expected.model_digest}")["limits"]
     assert VALIDATION_FILE in client.model_card(expected.model_digest)
     run_command(folder, "task", "download", "--task=1")
     assert Validation.model_validate_json((folder / VALIDATION_FILE).read_bytes()) == expected

@@ -24,8 +24,7 @@ from tier_local.privacy.accounting import Usage, compute_epsilon
 from tier_local.runners import commands
 from tier_local.site.doctor import check_task
 from tier_local.site.policy.approval import build_grant
-from tier_local.site.policy.schema import VALIDATION_USES
-from tier_local.site.policy.schema import PAUSE_FILE
+from tier_local.site.policy.schema import PAUSE_FILE, VALIDATION_USES
 
 ROWS = make_table(400)
 
@@ -126,7 +125,7 @@ def test_a_private_task_pays_for_two_validations(private: DraftedTask, tmp_path:
     (site := Site(tmp_path / "site")).join(task := private)
     first, second = (decode_success(site.request(task, "validate")).statistics for _ in range(2))
     assert first.test.risks != second.test.risks
-    assert 0 < first.test.noise_variance < first.heldout.noise_variance
+    assert 0 < first.test.noise_variance < task.spec.privacy.vote_noise_multiplier**2
     assert decode_refusal_rule(site.request(task, "validate")) is Rule.PRIVACY_BUDGET
     decode_success(site.request(task, "evaluate"))
     assert 7.5 < compute_epsilon(task.spec.privacy, Usage(statistics=2, validate=2)) <= 8
@@ -163,6 +162,8 @@ def test_delivery_is_left_open_for_a_paused_hospital_but_not_without_approval(tm
 
 def test_a_repeat_releases_nothing_until_the_absent_hospital_is_back(tmp_path: Path) -> None:
     network = SimulatedNetwork(tmp_path, [ROWS[:20]] * 2)
+    for hospital in network.hospitals.values():
+        write_rows(hospital.folder / "records/test.jsonl", ({"fields": row} for row in ROWS[20:40]))
     job = commands.describe_job("validate", network.spec, network.initial)
     arguments = Network.read(network.file), *job, tmp_path / "out"
     network.permit("hospital-2", grants={})

@@ -9,7 +9,7 @@ from scipy.special import expit
 from sklearn.metrics import roc_auc_score
 
 from contracts.validation.results import CohortResult
-from contracts.validation.risks import Recalibration, RiskTable
+from contracts.validation.risks import RiskTable
 from contracts.validation.statistics import ValidationStatistics
 from tier_local.learning.data.records import Record
 from tier_local.learning.kinds import load_kind
@@ -38,7 +38,7 @@ def draw(count, seed=0, slope=1.0, mean=-3, std=1.3):
 
 
 def compute(sites):
-    return CohortResult.compute(ValidationStatistics.total(sites).test, Recalibration())
+    return CohortResult.compute(ValidationStatistics.total(sites).test)
 
 
 def exact_auroc(records):
@@ -48,7 +48,7 @@ def exact_auroc(records):
 @pytest.mark.parametrize("slope", [1, 0, -1], ids=["good", "useless", "reversed"])
 def test_hospitals_with_one_or_two_events_lose_none_of_them(slope):
     kind, records = build_classifier(), draw(23_000, slope=slope)
-    sites = [summarize_in_groups(kind, records[at::1000], None, 5) for at in range(1000)]
+    sites = [summarize_in_groups(kind, records[at::1000], 5) for at in range(1000)]
     assert min(each.events + each.non_events for site in sites for each in site.test.risks) >= 5
     found = compute(sites)
     assert (found.records, found.events) == (23_000, sum(each.has_event for each in records))
@@ -60,14 +60,14 @@ def test_hospitals_with_one_or_two_events_lose_none_of_them(slope):
 
 def test_bins_count_patients_and_not_records():
     frequent = [ScoredRecord(b"x", True, {}, {"log_odds": 5 + at}) for at in range(8)]
-    assert summarize_in_groups(build_classifier(), frequent + draw(3), None, 5).test.risks == ()
-    *_, highest = summarize_in_groups(build_classifier(), frequent + draw(30), None, 5).test.risks
+    assert summarize_in_groups(build_classifier(), frequent + draw(3), 5).test.risks == ()
+    *_, highest = summarize_in_groups(build_classifier(), frequent + draw(30), 5).test.risks
     assert highest.events + highest.non_events == 8 + 4
 
 
 def test_equal_risks_are_not_told_apart_by_the_order_of_the_file():
     records = [ScoredRecord(b"%d" % at, at < 20, {}, {"log_odds": -1}) for at in range(100)]
-    assert compute([summarize_in_groups(build_classifier(), records, None, 5)]).metrics["auroc"].value == 0.5
+    assert compute([summarize_in_groups(build_classifier(), records, 5)]).metrics["auroc"].value == 0.5
 
 
 @pytest.mark.parametrize(
@@ -80,7 +80,7 @@ def test_no_subgroup_gives_a_small_group_by_subtraction(wards, lower_floor, show
         zip(records := draw(30), np.repeat(names["ward"], wards), strict=True)
     ):
         record.groups.update(ward=ward, floor=names["floor"][at >= lower_floor])
-    found = summarize_in_groups(kind, records, None, 5)
+    found = summarize_in_groups(kind, records, 5)
     assert [each.patients for each in found.subgroups["ward"].values()] == shown
 
 
@@ -93,14 +93,14 @@ def test_no_subgroup_isolates_one_of_the_few_records_with_a_score():
         )
         for at in range(20)
     ]
-    found = summarize_in_groups(kind, records, None, 5)
+    found = summarize_in_groups(kind, records, 5)
     assert "mae" in found.test.metrics
     assert found.subgroups["floor"][floors[0]].metrics.keys() == {"loss_nats"}
 
 
 def test_a_few_frequent_patients_widen_the_intervals_by_their_weight():
     records = draw(100)
-    site = summarize_in_groups(build_classifier(), records + 7 * records[:10], None, 5)
+    site = summarize_in_groups(build_classifier(), records + 7 * records[:10], 5)
     assert ValidationStatistics.total([site, site]).test.design_effect == pytest.approx((90 + 640) / 170)
 
 
@@ -119,17 +119,15 @@ def test_equal_rows_are_limited_only_if_they_name_one_patient(patient, count):
     [(-2.7, 0.02, {}), (-2.7, 0.1, {}), (-8.5, 1, {}), (-6, 1.3, {"stratum_weights": "examples"})],
     ids=["constant", "narrow", "beyond the bins", "rare"],
 )
-def test_fixed_bins_do_not_recalibrate_a_calibrated_model(mean, std, data, monkeypatch):
+def test_fixed_bins_do_not_make_a_calibrated_model_look_biased(mean, std, data, monkeypatch):
     monkeypatch.setattr(validation, "_add_noise", lambda value, _: value)
-    site = summarize_privately(build_classifier(**data), draw(50_000, mean=mean, std=std), None, NOISE)
+    site = summarize_privately(build_classifier(**data), draw(50_000, mean=mean, std=std), NOISE)
     table = RiskTable.from_statistics(site.test)
-    assert table.fit_recalibration() == Recalibration()
     assert (ratio := table.compute_metrics()["oe_ratio"]).low < 1 < ratio.high
-    assert table.recalibrate(Recalibration(intercept=-3)).fit_recalibration().intercept > 1.5
 
 
 def test_fixed_bins_still_show_overconfidence():
-    site = summarize_privately(build_classifier(), draw(10_000, slope=0.3, mean=-9, std=6), None, NOISE)
+    site = summarize_privately(build_classifier(), draw(10_000, slope=0.3, mean=-9, std=6), NOISE)
     assert compute([site]).metrics["calibration_slope"].value < 0.6
 
 
@@ -137,7 +135,7 @@ def test_noise_adds_no_events_and_is_inside_the_intervals(monkeypatch):
     random, kind = np.random.default_rng(0), build_classifier()
     monkeypatch.setattr(validation, "sample_gaussian", lambda count, std: random.normal(0, std, count))
     results = [
-        compute([summarize_privately(kind, records[at::12], None, NOISE) for at in range(12)]).metrics
+        compute([summarize_privately(kind, records[at::12], NOISE) for at in range(12)]).metrics
         for records in map(partial(draw, 1500), range(100))
     ]
     for name, true in {"auroc": exact_auroc(draw(100_000)), "oe_ratio": 1}.items():
@@ -165,6 +163,6 @@ def test_one_patient_stays_within_the_sensitivity(build, subgroups, monkeypatch)
 
     others = [create(at / 100, at) for at in range(1, 50)]
     for cohort in (others, [*others, create(np.inf, 0)]):
-        summarize_privately(kind, cohort, None, NOISE)
+        summarize_privately(kind, cohort, NOISE)
     before, after = np.reshape(scaled, (2, -1))
     assert 0.7 < np.linalg.norm(after - before) * NOISE.validation_noise_multiplier <= 1 + 1e-9

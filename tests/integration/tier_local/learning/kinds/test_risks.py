@@ -12,16 +12,16 @@ from scipy.special import expit, logit, softmax
 
 import collegium
 from contracts.digests import file_digest
-from contracts.validation.results import Validation
-from contracts.validation.risks import Recalibration
-from contracts.validation.statistics import CohortStatistics, NetworkValidation, ValidationStatistics
+from contracts.validation.results import VALIDATION_FILE, Validation
 from tests.support import kind_data, kind_tasks
 from tests.support.exports import run_onnx
 from tests.support.kind_data import Rows, make_table, write_rows
+from tests.support.validation_reports import build_report
 from tier_local.extras.kinds import table_export
+from tier_local.learning.evaluation.calibration import Calibration
 from tier_local.learning.kinds.export_check import ExportMismatchError
 
-TABLE, CHANGE = "tabular-classification", Recalibration(intercept=-1.5, slope=0.6)
+TABLE = "tabular-classification"
 DICTIONARY = {
     "age": {"type": "number", "unit": "years", "missingValues": ["99.9"], "constraints": {"maximum": 110.1}},
     "lactate": {"constraints": None},
@@ -53,11 +53,8 @@ def make_run(folder: Path, rows: Rows, kind: str = TABLE, **data: Any) -> colleg
 
 
 def validate(run: collegium.Run) -> Validation:
-    digests = {"task_digest": run.spec.digest, "model_digest": file_digest(run.adapters["federated"])}
-    report = NetworkValidation(**digests, statistics=ValidationStatistics(sites=1, test=CohortStatistics()))
-    run.add_validation(
-        validation := Validation.combine({"a": report}).model_copy(update={"recalibration": CHANGE})
-    )
+    report = build_report(run.spec.digest, file_digest(run.adapters["federated"]), bias=3)
+    run.add_validation(validation := Validation.combine({"a": report}))
     return validation
 
 
@@ -91,12 +88,23 @@ def run(tmp_path: Path) -> collegium.Run:
     return make_run(tmp_path, make_table(100), dictionary=DICTIONARY)
 
 
-def test_the_consortiums_recalibration_applies_everywhere(run: collegium.Run, tmp_path: Path) -> None:
+def test_no_report_changes_a_prediction(run: collegium.Run, tmp_path: Path) -> None:
+    plain, validation = predict(run, CLEAN), validate(run)
+    assert validation == collegium.Run.load(run.folder).validation
+    assert predict(run, CLEAN) == pytest.approx(plain)
+    earlier = validation.model_dump() | {"recalibration": {"intercept": -9, "slope": 1}}
+    (run.folder / VALIDATION_FILE).write_text(json.dumps(earlier))
+    assert run_onnx(run.export(tmp_path / "model"), CLEAN)[:, 1] == pytest.approx(plain, abs=1e-6)
+    with pytest.raises(collegium.InvalidInputError):
+        run.report(tmp_path / "report.html")
+
+
+def test_a_hospitals_recalibration_applies_everywhere(run: collegium.Run, tmp_path: Path) -> None:
     plain = predict(run, rows := make_table(60, seed=1))
-    assert validate(run) == collegium.Run.load(run.folder).validation
+    run.set_recalibration("federated", Calibration(offsets=(0, -1.5), scale=0.6, fitted_to="our records"))
     risks, is_ill = expit(0.6 * logit(plain) - 1.5), np.array([row["label"] == "yes" for row in rows])
     assert predict(run, rows) == pytest.approx(risks, abs=1e-6)
-    assert predict(run, rows, adapter="central") == pytest.approx(plain)
+    assert predict(run, rows, recalibration=False) == pytest.approx(plain)
     file = write_rows(tmp_path / "rows.jsonl", rows)
     printed = kind_tasks.run("predict", run.folder, file, "--no-recalibration")["predictions"]
     assert [each["probability_yes"] for each in printed] == pytest.approx(plain)
@@ -142,7 +150,6 @@ def test_a_hospital_recalibrates_on_a_file_but_not_on_its_test_part(
     run: collegium.Run, tmp_path: Path
 ) -> None:
     true = expit(2 * logit(predict(run, rows := make_table(1500, seed=1))) - 1)
-    validate(run)
     draws = np.random.RandomState(0).rand(len(rows)) < true
     rows = [row | {"label": "yes" if is_ill else "no"} for row, is_ill in zip(rows, draws, strict=True)]
     heldout, test = (write_rows(tmp_path / f"{part}.jsonl", rows) for part in ("heldout", "test"))

@@ -274,7 +274,7 @@ def test_an_evaluation_needs_no_trainer(tmp_path: Path) -> None:
 def test_a_use_permits_no_other(tmp_path: Path, granted: str) -> None:
     policy = make_policy(tmp_path, grant={"uses": [granted]})
     found = {use: violated_rules(policy, use=use) for use in DEFAULT_USES}
-    assert found == dict.fromkeys(DEFAULT_USES, [Rule.DATASETS]) | {granted: []}
+    assert found == {use: [] if use == granted else [Rule.DATASETS] for use in DEFAULT_USES}
 
 
 @pytest.mark.parametrize(

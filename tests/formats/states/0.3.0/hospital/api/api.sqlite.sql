@@ -34,10 +34,10 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1798990742,'uid 0','host','submit records for task 0xecf74956c717cc146a6904d76722d5b0d39d7ab9de0884a4cac7ad5db0b1d9d8',NULL,NULL,NULL,'started',NULL,'e67810de2177434590faa5b41585434a','0x1aec5c648c8354bfcbc82ea30644ace9e9f4f3ea90c8ae9b037dabd46ca2bbb7','0x0000000000000000000000000000000000000000000000000000000000000000','0x17e7d8c798e9f96dfa7c28a523e1642fa9b22ab37def0aa0c5bf710798f801dd');
-INSERT INTO "audit_log" VALUES(2,1798990742,'uid 0','host','submit records for task 0xecf74956c717cc146a6904d76722d5b0d39d7ab9de0884a4cac7ad5db0b1d9d8',NULL,NULL,NULL,'done',NULL,'8af33e40ed7c4d1da7c51a16452e1aba','0xb7c0f458df5f62bb0f34591f888395cede5ef919fdab5d3431fc39c649958874','0x17e7d8c798e9f96dfa7c28a523e1642fa9b22ab37def0aa0c5bf710798f801dd','0x001ddd8671b86c0e62f536931a7f361d9c3cc81bc02523c1d96dacc99e52de4c');
-INSERT INTO "audit_log" VALUES(3,1798990745,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'started',NULL,'3db05b9890a24aa19e4e4cb5c14c9293','0x142a304f2ade22b31ff18a4b3593b6bdeb324737c77bc966cfe62cab4d35e242','0x001ddd8671b86c0e62f536931a7f361d9c3cc81bc02523c1d96dacc99e52de4c','0x1d684699b3d75dee99fc9d67759b91cd1c36450f41086db0af3c5c034376e23b');
-INSERT INTO "audit_log" VALUES(4,1798990745,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'done',NULL,'08d3024cd5aa4c5ea195b2d3623e4acf',NULL,'0x1d684699b3d75dee99fc9d67759b91cd1c36450f41086db0af3c5c034376e23b','0x2194897255ae3a307f46bb8e461e9948c101de0e3ada08d94dadf2733f2adf6b');
+INSERT INTO "audit_log" VALUES(1,1799027887,'uid 0','host','submit records for task 0xecf74956c717cc146a6904d76722d5b0d39d7ab9de0884a4cac7ad5db0b1d9d8',NULL,NULL,NULL,'started',NULL,'ef468a1fbad44d6fa50d9e6d4741e82a','0x1aec5c648c8354bfcbc82ea30644ace9e9f4f3ea90c8ae9b037dabd46ca2bbb7','0x0000000000000000000000000000000000000000000000000000000000000000','0x906af1ea9ec11017999af4f71f0d3931ad1bff1dbfda2e1f60c76ed55d3acc97');
+INSERT INTO "audit_log" VALUES(2,1799027887,'uid 0','host','submit records for task 0xecf74956c717cc146a6904d76722d5b0d39d7ab9de0884a4cac7ad5db0b1d9d8',NULL,NULL,NULL,'done',NULL,'51cefef1a859475380bae6783598940e','0xb7c0f458df5f62bb0f34591f888395cede5ef919fdab5d3431fc39c649958874','0x906af1ea9ec11017999af4f71f0d3931ad1bff1dbfda2e1f60c76ed55d3acc97','0xd4deae6fbbfc982e789f719504a5c9958e9e94a2410a3133db5d51e144a3fc45');
+INSERT INTO "audit_log" VALUES(3,1799027889,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'started',NULL,'b300cfea5bd14c8a83ffa83c8cd467fd','0x142a304f2ade22b31ff18a4b3593b6bdeb324737c77bc966cfe62cab4d35e242','0xd4deae6fbbfc982e789f719504a5c9958e9e94a2410a3133db5d51e144a3fc45','0xf879836dc62bb1a08fef33f4476176bd6c64deba938b6aa4771a8d2d3171fe22');
+INSERT INTO "audit_log" VALUES(4,1799027890,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'done',NULL,'d4749a511db64e718e06f357561676b5',NULL,'0xf879836dc62bb1a08fef33f4476176bd6c64deba938b6aa4771a8d2d3171fe22','0x0ade8b4523d0455e26a3137a91bc12af55ae6496662a7d1989d19e8e44fd6302');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -56,12 +56,12 @@ CREATE TABLE sent_notices (
 	day BIGINT NOT NULL, 
 	PRIMARY KEY (digest)
 );
-CREATE INDEX ix_audit_log_task ON audit_log (task);
 CREATE INDEX ix_audit_log_principal ON audit_log (principal);
-CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
 CREATE INDEX ix_audit_log_node ON audit_log (node);
-CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
+CREATE INDEX ix_audit_log_task ON audit_log (task);
+CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
 CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
+CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
 DELETE FROM "sqlite_sequence";
 COMMIT;
 PRAGMA user_version = 0;

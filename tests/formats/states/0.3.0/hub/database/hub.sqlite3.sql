@@ -12,7 +12,7 @@ CREATE TABLE alembic_version (
 	version_num VARCHAR(32) NOT NULL, 
 	CONSTRAINT alembic_version_pkc PRIMARY KEY (version_num)
 );
-INSERT INTO "alembic_version" VALUES('0114');
+INSERT INTO "alembic_version" VALUES('0115');
 CREATE TABLE alerts (
 	subject TEXT NOT NULL, 
 	message TEXT NOT NULL, 
@@ -32,9 +32,9 @@ CREATE TABLE api_tokens (
 	issuers JSON NOT NULL, 
 	UNIQUE (secret_hash)
 );
-INSERT INTO "api_tokens" VALUES(1798990691,'the hub',NULL,1,'8dccb1d3a8849df3c315a9991a74aa5e110dad3e7ae6bf2a100f8c666bc31ccd','first admin','admin',NULL,NULL,1806766691,'[]');
-INSERT INTO "api_tokens" VALUES(1798990691,'the hub',NULL,2,'a1388cc740675f7b5ceb054b9cd6a0df0a962030e160643578ac2aff3516662c','first auditor','auditor',NULL,NULL,1806766691,'[]');
-INSERT INTO "api_tokens" VALUES(1798990691,'the hub',NULL,3,'b1f5c8b0bdc63c9a6e49d2f677512ea78d260577be3c8bfc10790e66ebacf725','coordinator','coordinator',NULL,NULL,1806766691,'[]');
+INSERT INTO "api_tokens" VALUES(1799027844,'the hub',NULL,1,'2f2d2409602bd6c97c0852121b0094ef438c83e551c040d91a455fdd1320563c','first admin','admin',NULL,NULL,1806803844,'[]');
+INSERT INTO "api_tokens" VALUES(1799027844,'the hub',NULL,2,'eaadf533cf2b0adccc9875fe9cdeb297536e1f0bbf4a97d8c3c5cbec68f7cef6','first auditor','auditor',NULL,NULL,1806803844,'[]');
+INSERT INTO "api_tokens" VALUES(1799027844,'the hub',NULL,3,'92847d4900261980ea34d6c422015f1eaf127842fac03e8602cf222b3b133955','coordinator','coordinator',NULL,NULL,1806803844,'[]');
 CREATE TABLE audit_check (
 	begun_unix_s BIGINT NOT NULL, 
 	checked_rows BIGINT NOT NULL, 
@@ -72,11 +72,11 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1798990690,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'c9a1a29dbbcf4864b8132d5c1a7f011b',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0x9ab9300a196a20530b7b42091e6d796dd2cc017c5e77b5baaba05a2c69f624b1');
-INSERT INTO "audit_log" VALUES(2,1798990691,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'4e10e2336c8a46a1872cb0e00e7acdc8',NULL,'0x9ab9300a196a20530b7b42091e6d796dd2cc017c5e77b5baaba05a2c69f624b1','0x2f9b5853a9429f7a3af56865dd3734896c8f037cb7cd395b7be2e2a941ddb4fb');
-INSERT INTO "audit_log" VALUES(3,1798990691,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'ac0505ad22734abdb671b337234ec51b',NULL,'0x2f9b5853a9429f7a3af56865dd3734896c8f037cb7cd395b7be2e2a941ddb4fb','0xd0a6352549b6f9b903ff6d482c75931c6b91e7fb4c3062cb36ec87cf2e842c4e');
-INSERT INTO "audit_log" VALUES(4,1798990691,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'4d101024c08e4a2e9bf2391c2fd4baaf',NULL,'0xd0a6352549b6f9b903ff6d482c75931c6b91e7fb4c3062cb36ec87cf2e842c4e','0x27b43859e588e64e6daae7e6cbf6871a27e0d3565857a1eaa90b2047e4a6d3d4');
-INSERT INTO "audit_log" VALUES(5,1798990692,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'b418cdd57f7344c79753b4721e8dd95e',NULL,'0x27b43859e588e64e6daae7e6cbf6871a27e0d3565857a1eaa90b2047e4a6d3d4','0xfeda9720ebeb0dc1c54f025a612cfe345f3766d253c5b19f66d21ac3c953ef85');
+INSERT INTO "audit_log" VALUES(1,1799027843,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'d6e8fbc9a8b54c6c9c5f5f39027a4426',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0x1474db235135f2f8ddfc1ac9acd5cf82ab027e148fed4d10de0823fbbda0fbc5');
+INSERT INTO "audit_log" VALUES(2,1799027844,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'756a5e792b084b7a8f585477eef8ef71',NULL,'0x1474db235135f2f8ddfc1ac9acd5cf82ab027e148fed4d10de0823fbbda0fbc5','0xebbe30a7fd691641863a9a26f3b1561a966a40cb3e324884d0c45b4d6122891c');
+INSERT INTO "audit_log" VALUES(3,1799027844,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'ab26d5991e144cef970eab5d95135289',NULL,'0xebbe30a7fd691641863a9a26f3b1561a966a40cb3e324884d0c45b4d6122891c','0xf67d3ba48cf45270bc389f13b3147f0528334eaaf260bf1f013185e5b54835d9');
+INSERT INTO "audit_log" VALUES(4,1799027844,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'b6fe87c6864a4429b1ea771ef99dc64f',NULL,'0xf67d3ba48cf45270bc389f13b3147f0528334eaaf260bf1f013185e5b54835d9','0xf2744d9e4f599b12457d83c7225467476b80b17127d4d506ec530b5e1a992971');
+INSERT INTO "audit_log" VALUES(5,1799027845,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'d8433e29decb499f8807ab476d687095',NULL,'0xf2744d9e4f599b12457d83c7225467476b80b17127d4d506ec530b5e1a992971','0x0811ea4d8c495adc161c8507c685fd05fe5a7ef6e4bb3c6d6191500bacbe8175');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -90,14 +90,14 @@ CREATE TABLE chain_blocks (
 	hash VARCHAR(66) NOT NULL, 
 	PRIMARY KEY (number)
 );
-INSERT INTO "chain_blocks" VALUES(1,'0x93b764a8a1e4ceb429aff26aeb93ccd41538c5176cf0b81dfe84b61819e74ae9');
-INSERT INTO "chain_blocks" VALUES(2,'0xc981b3be935299f2255b09221874119caec4d8dee87195285c9218a18efc0ebd');
-INSERT INTO "chain_blocks" VALUES(3,'0xee97fa96a60069c052d313c98bf925d9bc5b837902096a984d3274623fd722f1');
-INSERT INTO "chain_blocks" VALUES(4,'0xc377e92d6fa87747e0d33b230bb55cd9736fadae34c73879a65a12b3399509ed');
-INSERT INTO "chain_blocks" VALUES(5,'0x79b2e1be185398d9059bbbb5f5ebc2e789a1c0eaba6bb6b5ba7b40127c9b4d07');
-INSERT INTO "chain_blocks" VALUES(6,'0x76e4fdfc853d50df2ccc2b02c78c1af149979be308975f0e519ac26b272e8c71');
-INSERT INTO "chain_blocks" VALUES(7,'0x4f8c7653442b0ceabaa431327efb8c506acbfb8bb8cf23f73613251e64eda7e7');
-INSERT INTO "chain_blocks" VALUES(8,'0xb40cb13db1e8ed32763fb7461015b0827b25ecde31d41a1265659551a7706f03');
+INSERT INTO "chain_blocks" VALUES(1,'0x4997d17684d94c7a03428dca3c57fed2ffd52973c7ad2febd1d5e793d1825300');
+INSERT INTO "chain_blocks" VALUES(2,'0xe38f264b1401c9b4fe0046623440eacd03a35c87a003bac724f92af0e44ddf75');
+INSERT INTO "chain_blocks" VALUES(3,'0xad1f060b1b9b7e34b99417848ee967c27ae66a835ff2cf57875c19efc48ca2e7');
+INSERT INTO "chain_blocks" VALUES(4,'0x4313e56ea8e2d56b53044a104e1bcb5f5431a99b95bf5dec612a1f3cc276e5b7');
+INSERT INTO "chain_blocks" VALUES(5,'0xa9fabb70e3173d43ec7bbec87f0c3c7c446d1a4d73a8cb1e9e527eea6cbc191a');
+INSERT INTO "chain_blocks" VALUES(6,'0xd070b002b090a8a30a743f7395df0ec23f27798aeb83245843cb4b3c2003b26d');
+INSERT INTO "chain_blocks" VALUES(7,'0x6b3eab089db59e4b270dfd7f4c8aa94a2f12dadb88fc9cda42f9e4629021b32d');
+INSERT INTO "chain_blocks" VALUES(8,'0x71f2ae32dac04012c79d3e2dbf697e65911463e935e511ef46fcdbef8a080478');
 CREATE TABLE chain_cursor (
 	id BIGINT NOT NULL, 
 	number BIGINT NOT NULL, 
@@ -107,7 +107,7 @@ CREATE TABLE chain_cursor (
 	final_number BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-INSERT INTO "chain_cursor" VALUES(1,8,'0xb40cb13db1e8ed32763fb7461015b0827b25ecde31d41a1265659551a7706f03','0x4f8c7653442b0ceabaa431327efb8c506acbfb8bb8cf23f73613251e64eda7e7',1798990692,8);
+INSERT INTO "chain_cursor" VALUES(1,8,'0x71f2ae32dac04012c79d3e2dbf697e65911463e935e511ef46fcdbef8a080478','0x6b3eab089db59e4b270dfd7f4c8aa94a2f12dadb88fc9cda42f9e4629021b32d',1799027845,8);
 CREATE TABLE chain_documents (
 	kind VARCHAR(20) NOT NULL, 
 	"key" VARCHAR(100) NOT NULL, 
@@ -117,7 +117,7 @@ CREATE TABLE chain_documents (
 	PRIMARY KEY (kind, "key", block)
 );
 INSERT INTO "chain_documents" VALUES('council','',1,2,'{"changed_block":1,"members":["0x43cdbEb2d20f4F673A77D50D9389C03De5E87f52","0x77b07fa3dC059d2a916446126E4a419F492f8385","0xdec851BcDc344f1167BE583FcCD7AE2F0005b786"],"threshold":2,"helper":null}');
-INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x43cdbEb2d20f4F673A77D50D9389C03De5E87f52","0x77b07fa3dC059d2a916446126E4a419F492f8385","0xdec851BcDc344f1167BE583FcCD7AE2F0005b786"],"threshold":2,"helper":"0x94f65b226615369fA72ffd628D0Bfdd45B887fD6"}');
+INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x43cdbEb2d20f4F673A77D50D9389C03De5E87f52","0x77b07fa3dC059d2a916446126E4a419F492f8385","0xdec851BcDc344f1167BE583FcCD7AE2F0005b786"],"threshold":2,"helper":"0x89A311bf5E1aDc7a7D8Fb90490CA97Cd1dF9Bb28"}');
 CREATE TABLE chain_labels (
 	label VARCHAR(20) NOT NULL, 
 	value VARCHAR(100) NOT NULL, 
@@ -190,8 +190,8 @@ CREATE TABLE event_stream (
 	node VARCHAR(42), 
 	facts JSON NOT NULL
 );
-INSERT INTO "event_stream" VALUES(1,1798990692,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
-INSERT INTO "event_stream" VALUES(2,1798990692,'council.helper_named',NULL,NULL,NULL,'{"helper": "0x94f65b226615369fA72ffd628D0Bfdd45B887fD6"}');
+INSERT INTO "event_stream" VALUES(1,1799027845,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
+INSERT INTO "event_stream" VALUES(2,1799027845,'council.helper_named',NULL,NULL,NULL,'{"helper": "0x89A311bf5E1aDc7a7D8Fb90490CA97Cd1dF9Bb28"}');
 CREATE TABLE flower_runs (
 	id INTEGER NOT NULL, 
 	task BIGINT NOT NULL, 
@@ -427,29 +427,29 @@ CREATE TABLE worker_lease (
 	expires_unix_s BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-CREATE INDEX ix_audit_log_task ON audit_log (task);
 CREATE INDEX ix_audit_log_principal ON audit_log (principal);
-CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
 CREATE INDEX ix_audit_log_node ON audit_log (node);
-CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
+CREATE INDEX ix_audit_log_task ON audit_log (task);
+CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
 CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
+CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
 CREATE INDEX ix_grants_token ON grants (token);
-CREATE INDEX ix_chain_documents_block ON chain_documents (block);
 CREATE INDEX ix_chain_documents_replaced ON chain_documents (replaced_block) WHERE replaced_block IS NOT NULL;
+CREATE INDEX ix_chain_documents_block ON chain_documents (block);
 CREATE UNIQUE INDEX ix_chain_documents_current ON chain_documents (kind, "key") WHERE replaced_block IS NULL;
 CREATE INDEX ix_chain_labels_block ON chain_labels (block);
 CREATE INDEX ix_chain_labels_key ON chain_labels (label, "key");
-CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
+CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
 CREATE INDEX ix_outbox_block_number ON outbox (block_number);
+CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
 CREATE INDEX ix_outbox_status ON outbox (status);
 CREATE INDEX ix_outbox_round ON outbox (task, round);
-CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
 CREATE INDEX ix_transactions_slot ON transactions (sender, nonce);
 CREATE INDEX ix_event_stream_round ON event_stream (task, round);
 CREATE INDEX ix_enrolments_node ON enrolments (node);
 CREATE INDEX ix_withdrawals_node ON withdrawals (node);
-CREATE INDEX ix_idempotency_keys_account ON idempotency_keys (account);
 CREATE INDEX ix_idempotency_keys_claimed_unix_s ON idempotency_keys (claimed_unix_s);
+CREATE INDEX ix_idempotency_keys_account ON idempotency_keys (account);
 CREATE INDEX ix_flower_runs_round ON flower_runs (task, round);
 CREATE INDEX ix_sessions_user ON sessions (user);
 CREATE INDEX ix_sessions_token ON sessions (token);
