@@ -92,12 +92,12 @@ SUITES: Mapping[str, Sequence[Batch]] = {
     "gpu": [Batch(("gpu",), shares_fixtures=False)],
     "faults": [
         # Deadlines pass in real time here, so nothing may run beside these.
-        Batch(("e2e/test_misbehaving_networks.py", "faults/test_busy_machine.py"), processes=1),
+        Batch(("faults/test_busy_machine.py",), processes=1),
         Batch(("e2e", "integration/tier_global"), marker="fault"),
-        Batch(("integration",), marker="fault"),
+        Batch(("integration",), marker="fault", processes=4),
         # These mostly wait for timeouts, so they all run at once.
         Batch(("faults/test_killed_flower.py",), processes=4, shares_fixtures=False),
-        Batch(("faults",), processes=3),
+        Batch(("faults",), processes=4),
         Batch(("network",), processes=1),
     ],
     "system": [

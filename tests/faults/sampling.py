@@ -8,12 +8,12 @@ from typing import TypeVar
 from tests.faults.hub import PHASES
 
 _T = TypeVar("_T")
-STRIDE = 10
+STRIDE = 11
 """Coprime with the length of `ROTATION`, so that CI reaches every case in turn."""
 
 
 def sample_cases(count: int) -> range:
-    """Return every tenth of the numbers 1 to `count`, starting later each day; with `DEEP=1`, all of them."""
+    """Return a sample of the numbers 1 to `count`, starting later each day; with `DEEP=1`, all of them."""
     if os.environ.get("COLLEGIUM_DEEP") == "1":
         return range(1, count + 1)
     return range(1 + datetime.now(UTC).toordinal() % min(STRIDE, count), count + 1, STRIDE)
