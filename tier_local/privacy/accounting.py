@@ -110,13 +110,13 @@ def _count_once(noise: float | None) -> _History:
 
 @lru_cache(maxsize=1024)
 def _compute_prv_epsilon(history: _History, delta: float) -> float:
-    from tier_local.privacy.prv_accountant import FastPrvAccountant
+    from opacus.accountants import PRVAccountant
 
     if not history:
         return 0.0
     if (loose := _convert_rdp(_compute_rdp(history), delta)) > _MAX_PRV_EPSILON:
         return loose
-    accountant = FastPrvAccountant()
+    accountant = PRVAccountant()
     accountant.history = list(history)
     # Opacus warns about its own range of orders, and about log(1 - rate) at the rate 1.
     with warnings.catch_warnings(action="ignore"):
