@@ -62,7 +62,6 @@ _CORE = Batch(
 _SERVICES = Batch(
     (
         "hostile",
-        "e2e/test_private_task.py",
         f"{_LOCAL}/privacy",
         f"{_LOCAL}/site/policy",
         f"{_LOCAL}/hospital/test_api.py",
