@@ -230,12 +230,9 @@ def test_operation_sequences_match_the_schema() -> None:
 def test_responses_to_boundary_values_match_the_schema(
     path: str, method: str, description: dict[str, Any]
 ) -> None:
-    kept_headers = make_headers(ADMIN)
-
     @STATELESS
     def check(case: Any) -> None:
-        headers = make_headers(ADMIN) if description["operationId"] in TOKEN_OPERATIONS else kept_headers
-        case.call_and_validate(headers=headers, checks=checks_for(case))
+        case.call_and_validate(headers=make_headers(ADMIN), checks=checks_for(case))
 
     # Like API.parametrize(), but at run time: generating all cases takes seconds, and every process that
     # collects tests would do it.

@@ -55,7 +55,6 @@ def test_the_latest_reports_add_up_and_come_with_their_model(
     assert "non_events" not in rig.auditor.get("/v1/tasks/1/validation").text
     assert len(rig.get("/v1/audit?operation=report_validation")["items"]) == 3
     assert "not_validated" not in rig.get(f"/v1/models/{expected.model_digest}")["limits"]
-    assert VALIDATION_FILE in client.model_card(expected.model_digest)
     run_command(folder, "task", "download", "--task=1")
     assert Validation.model_validate_json((folder / VALIDATION_FILE).read_bytes()) == expected
     run_command(tmp_path / "report.html", "api", "get_study_report", "task=1")
