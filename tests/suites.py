@@ -4,6 +4,8 @@ A test belongs to the first batch that claims it. `conftest.py` fails the collec
 """
 
 import argparse
+import calendar
+import math
 import os
 import subprocess
 import sys
@@ -11,7 +13,7 @@ import time
 from collections.abc import Mapping, Sequence, Set
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from pathlib import PurePath
+from pathlib import Path, PurePath
 
 from tests.support.paths import REPOSITORY
 
@@ -22,6 +24,8 @@ class Batch:
 
     Attributes:
         paths: Files and folders below `tests`, slowest first.
+        minutes: Its duration on two cores, by which CI plans.
+        subjects: The product's files and folders that mainly this batch tests.
         marker: If set, only tests with this marker belong to it.
         excluded_markers: Tests with one of these markers do not.
         processes: The number of pytest processes.
@@ -30,6 +34,8 @@ class Batch:
     """
 
     paths: tuple[str, ...]
+    minutes: int = 5
+    subjects: tuple[str, ...] = ()
     marker: str | None = None
     excluded_markers: tuple[str, ...] = ()
     processes: int = 2
@@ -43,6 +49,11 @@ class Batch:
             and markers.isdisjoint(self.excluded_markers)
             and f"{file}/".startswith(tuple(f"{path}/" for path in self.paths))
         )
+
+    def covers(self, file: str) -> bool:
+        """Return whether a file of the repository is among the batch's subjects or tests."""
+        paths = (*self.subjects, *(f"tests/{path}" for path in self.paths))
+        return any(PurePath(file).is_relative_to(path) for path in paths)
 
 
 _LOCAL = "integration/tier_local"
@@ -131,8 +142,20 @@ BATCHES = {f"{name}/{number}": batch for name, own in SUITES.items() for number,
 
 ALWAYS = ("core", "services")
 """The suites of every CI run."""
-ROTATION = [name for name, batch in BATCHES.items() if not name.startswith(ALWAYS) and batch is not _SOAK]
-"""CI adds one of these each day (UTC), in turn."""
+
+
+def plan_week(batches: Mapping[str, Batch]) -> list[list[str]]:
+    """Return the names of each weekday's batches, Monday first, so that the days take about equally long.
+
+    Each batch goes to the day that is shortest so far, starting with the longest (Graham, 1969).
+    """
+    days: list[list[str]] = [[] for _ in calendar.day_name]
+    for name in sorted(batches, key=lambda name: -batches[name].minutes):
+        min(days, key=lambda day: sum(batches[each].minutes for each in day)).append(name)
+    return days
+
+
+WEEKLY = {name: batch for name, batch in BATCHES.items() if not name.startswith(ALWAYS)}
 
 
 def find_batch(file: PurePath, markers: Set[str]) -> str | None:
@@ -140,15 +163,36 @@ def find_batch(file: PurePath, markers: Set[str]) -> str | None:
     return next((name for name, batch in BATCHES.items() if batch.claims(file, markers)), None)
 
 
+def list_changed_files(repository: Path = REPOSITORY) -> list[str]:
+    """Return the files that differ from the latest commit that is a day old; without one, all subjects."""
+    find_base = ["git", "rev-list", "--max-count=1", "--before=1 day ago", "HEAD"]
+    if not (base := subprocess.run(find_base, cwd=repository, stdout=subprocess.PIPE, check=False).stdout):
+        sys.stderr.write("git knows no commit that is a day old, so everything counts as changed\n")
+        return [path for batch in WEEKLY.values() for path in batch.subjects]
+    compare = ["git", "diff", "--name-only", base.decode().strip()]
+    return subprocess.check_output(compare, cwd=repository, text=True).splitlines()
+
+
+def find_affected_batches(files: Sequence[str]) -> list[str]:
+    """Return the names of the weekly batches that cover any of these files, those with the most first."""
+    counts = {name: sum(map(batch.covers, files)) for name, batch in WEEKLY.items()}
+    return sorted(filter(counts.get, counts), key=lambda name: -counts[name])
+
+
 def parse_suites(text: str) -> list[str]:
-    """Expand a comma-separated list of suites, `all` and `rotation` to the names of their batches."""
-    choices = {suite: [name for name in BATCHES if name.startswith(f"{suite}/")] for suite in SUITES}
-    choices["all"] = list(BATCHES)
-    choices["rotation"] = [ROTATION[datetime.now(UTC).toordinal() % len(ROTATION)]]
-    try:
-        return list(dict.fromkeys(name for choice in text.split(",") for name in choices[choice]))
-    except KeyError as error:
-        raise argparse.ArgumentTypeError(f"{error} is not one of: {', '.join(choices)}") from None
+    """Expand a comma-separated list of suites, batches, `today`, `changed` and `all` to names of batches."""
+    names: list[str] = []
+    for choice in text.split(","):
+        if choice == "today":
+            names += plan_week(WEEKLY)[datetime.now(UTC).weekday()]
+        elif choice == "changed":
+            names += find_affected_batches(list_changed_files())
+        elif found := [name for name in BATCHES if choice in ("all", name, name.partition("/")[0])]:
+            names += found
+        else:
+            known = ", ".join([*SUITES, "today", "changed", "all"])
+            raise argparse.ArgumentTypeError(f"{choice!r} is not one of: {known}")
+    return list(dict.fromkeys(names))
 
 
 def run_batch(name: str, pytest_arguments: Sequence[str]) -> bool:
@@ -171,15 +215,23 @@ def run_batch(name: str, pytest_arguments: Sequence[str]) -> bool:
 def main() -> int:
     """Run suites one after the other, and print how each of their batches ended."""
     parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--minutes", type=float, default=math.inf, help="the time for `--also`, from now")
+    parser.add_argument("--also", type=parse_suites, default=[], help="suites to add as far as time allows")
     parser.add_argument("suites", type=parse_suites, help=parse_suites.__doc__)
     parser.add_argument("pytest_arguments", nargs=argparse.REMAINDER)
-    options, results = parser.parse_args(), []
-    for name in options.suites:
-        start = time.monotonic()
-        results.append((name, run_batch(name, options.pytest_arguments), time.monotonic() - start))
-    for name, has_passed, duration_s in results:
-        sys.stdout.write(f"{name:14} {'passed' if has_passed else 'FAILED'} in {duration_s / 60:.1f} min\n")
-    return 0 if all(has_passed for _, has_passed, _ in results) else 1
+    options, lines, has_failed = parser.parse_args(), [], False
+    deadline_s = time.monotonic() + 60 * options.minutes
+    for name in dict.fromkeys([*options.suites, *options.also]):
+        start_s = time.monotonic()
+        if name not in options.suites and start_s + 60 * BATCHES[name].minutes > deadline_s:
+            lines.append(f"{name:14} NOT RUN for lack of time; run `make test SUITE={name}`")
+            continue
+        has_passed = run_batch(name, options.pytest_arguments)
+        has_failed |= not has_passed
+        outcome, minutes = "passed" if has_passed else "FAILED", (time.monotonic() - start_s) / 60
+        lines.append(f"{name:14} {outcome} in {minutes:.1f} min (planned: {BATCHES[name].minutes})")
+    sys.stdout.writelines(f"{line}\n" for line in lines)
+    return int(has_failed)
 
 
 if __name__ == "__main__":
