@@ -1,5 +1,6 @@
 """Training and the sandbox on a GPU. Only `make test SUITE=gpu` collects these tests."""
 
+import os
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,13 @@ from tier_local.common.devices import AttnImplementation
 from tier_local.common.rules import Rule
 
 GPU = "cuda:0"
+COMBINATIONS = [
+    (precision, method)
+    for row, precision in enumerate(["float32", "bfloat16", "nf4", "float16"])
+    for column, method in enumerate(ADAPTERS)
+    if method == "lora" or (row + column) % 2 or os.environ.get("COLLEGIUM_DEEP") == "1"
+]
+"""LoRA in every precision, and every other method in two. With `DEEP=1`, every method in all."""
 
 
 @pytest.fixture(scope="module")
@@ -30,8 +38,7 @@ def test_auto_selects_the_gpu() -> None:
     assert devices.select_device("auto") == torch.device(GPU)
 
 
-@pytest.mark.parametrize("method", ADAPTERS)
-@pytest.mark.parametrize("precision", ["float32", "bfloat16", "float16", "nf4"])
+@pytest.mark.parametrize(("precision", "method"), COMBINATIONS)
 def test_training_matches_the_cpu(context: ChatTask, precision: str, method: str) -> None:
     on_cpu, on_gpu = (train_on(context, device, precision, method) for device in ("cpu", GPU))
     assert on_gpu.dropped_examples == 0

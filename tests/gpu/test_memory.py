@@ -83,6 +83,6 @@ def test_losses_are_read_once_however_many_micro_batches_a_step_has(chat: ChatTa
 def test_the_estimate_of_a_step_with_checkpointing_is_close_to_its_peak() -> None:
     heads = {"num_attention_heads": 16, "num_key_value_heads": 4}
     shape = {"vocab_size": 8000, "hidden_size": 2048, "intermediate_size": 5632, "num_hidden_layers": 4}
-    result = simulated_cuda.run(measure_step, Step("", shape | heads, "bfloat16", 512, 4, True))
+    result = measure_step(Step("", shape | heads, "bfloat16", 512, 4, True))
     for estimate, peak in zip(result.estimate, result.peak, strict=True):
         assert 0.9 <= estimate / peak <= 1.4
