@@ -5,11 +5,14 @@ import os
 import re
 import subprocess
 import sys
+from contextlib import chdir
 from pathlib import Path
 from typing import Any
 
 import pytest
+from typer.testing import CliRunner
 
+from collegium.cli.main import app
 from contracts.task import TaskSpec
 from contracts.task.data import ChatData, ChoicesData
 from deploy.demo import random_llama
@@ -36,7 +39,14 @@ def cache(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, str]:
 
 
 def collegium(folder: Path, *arguments: object) -> subprocess.CompletedProcess[str]:
-    """Run a command in ``folder``, with library caches redirected there too."""
+    """Run a command in ``folder``, in this process."""
+    with chdir(folder):
+        result = CliRunner().invoke(app, list(map(str, arguments)), catch_exceptions=False)
+    return subprocess.CompletedProcess(arguments, result.exit_code, result.stdout, result.stderr)
+
+
+def collegium_process(folder: Path, *arguments: object) -> subprocess.CompletedProcess[str]:
+    """Run a command in a new process, which shows all that libraries print, and caches only in ``folder``."""
     homes = {name: str(folder / "home") for name in ("HOME", "TMPDIR", "HF_HOME", "XDG_CACHE_HOME")}
     (folder / "home").mkdir(exist_ok=True)
     return subprocess.run(
@@ -57,11 +67,11 @@ def test_table_becomes_a_task_and_a_hospitals_files(
         for number in range(60)
     ]
     (tmp_path / "notes.csv").write_text("Question;Answer;Number\r\n" + "\r\n".join(lines), encoding="utf-16")
-    drafted = collegium(
+    drafted = collegium_process(
         tmp_path, "draft", "notes.csv", ONE_EACH, "--model", model, *cache, "--out", "task.toml"
     )
     assert drafted.returncode == 0, drafted.stderr
-    checked = collegium(
+    checked = collegium_process(
         tmp_path,
         *("check", "task.toml", "notes.csv", *cache, "--out", "site", "--json"),
     )
@@ -76,7 +86,7 @@ def test_table_becomes_a_task_and_a_hospitals_files(
     spec = TaskSpec.parse((tmp_path / "task" / "task.json").read_bytes())
     assert isinstance(spec.data, ChoicesData)
     assert (spec.data.labels, spec.data.template) == (("no", "yes"), "plain")
-    whole = collegium(tmp_path, "check", "task/task.json", "notes.csv", *cache)
+    whole = collegium_process(tmp_path, "check", "task/task.json", "notes.csv", *cache)
     assert whole.returncode == 0, whole.stderr
 
     spoken = drafted.stdout + drafted.stderr + checked.stdout + checked.stderr + whole.stdout + whole.stderr
@@ -132,7 +142,7 @@ def test_a_file_without_a_usable_record_is_refused(
     assert "collegium hospital fetch-model --source folder:tiny" in missing.stderr
     added = collegium(tmp_path, "hospital", "fetch-model", "--source=folder:tiny", "--folder", model, *cache)
     assert added.returncode == 0, added.stderr
-    refused = collegium(tmp_path, *check, *cache)
+    refused = collegium_process(tmp_path, *check, *cache)
     assert refused.returncode == 2
     assert "no record" in refused.stderr
     assert re.search(r"1 rejected: label:.*labels.*line 2\b", refused.stderr)

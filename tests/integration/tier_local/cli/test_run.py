@@ -3,6 +3,7 @@
 The model is a tiny random Llama, trained to give the same completion for every prompt.
 """
 
+import io
 import json
 import os
 import random
@@ -10,6 +11,7 @@ import re
 import shutil
 import subprocess
 import sys
+from contextlib import redirect_stdout
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -22,6 +24,7 @@ from typer.testing import CliRunner
 from contracts.task import TaskSpec
 from contracts.task.base_model import FolderSource
 from deploy.demo import random_llama
+from tests.integration.tier_local.learning.kinds.language.test_export import run_card
 from tests.support.local_world import draft, write_records
 from tests.support.task_specs import changed
 from tier_local.cli import run as cli
@@ -219,6 +222,13 @@ def run_model_card_example(folder: Path, **environment: str) -> str:
     return done.stdout
 
 
+def run_card_here(folder: Path) -> str:
+    """Like `run_model_card_example`, in this process."""
+    with redirect_stdout(io.StringIO()) as output:
+        run_card(folder, "I have a headache")
+    return output.getvalue()
+
+
 def test_exported_adapter_finds_its_base_by_name_and_ends_its_completions(
     trained_task: TrainedTask, tmp_path: Path
 ) -> None:
@@ -266,7 +276,7 @@ def test_classification_model_needs_no_end_token(tmp_path: Path) -> None:
     (tmp_path / "draft.json").write_text(json.dumps(draft()))
     Task.load(tmp_path / "draft.json", cache).build(tmp_path / "task")
     invoke("export", tmp_path / "task", tmp_path / "export", "--merged", cache=cache)
-    assert run_model_card_example(tmp_path / "export")
+    assert run_card_here(tmp_path / "export")
 
 
 def test_exporting_with_a_local_only_base_model_requires_a_name(
@@ -276,7 +286,7 @@ def test_exporting_with_a_local_only_base_model_requires_a_name(
     assert done.exit_code == 2
     assert "--merged" in done.stderr
     Run.load(trained_task.run, trained_task.cache).export(tmp_path / "export", base=str(trained_task.model))
-    assert run_model_card_example(tmp_path / "export") == f"{COMPLETION}\n"
+    assert run_card_here(tmp_path / "export") == f"{COMPLETION}\n"
 
 
 def test_prompt_from_stdin_is_completed(trained_task: TrainedTask) -> None:

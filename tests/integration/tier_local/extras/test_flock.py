@@ -23,6 +23,7 @@ from tests.support.paths import REPOSITORY
 from tests.support.plugins import lock_wheel, make_wheel
 from tests.support.simulated_network import SimulatedNetwork
 from tests.support.waiting import until
+from tier_local.extras.flock.parameters import _convert
 from tier_local.extras.flock.participant import Participant
 from tier_local.extras.flock.server import TOKEN_FILE, create_app
 
@@ -126,7 +127,11 @@ def connect(network: SimulatedNetwork) -> TestClient:
     return TestClient(create_app(participant, "secret"), base_url="http://localhost/secret")
 
 
-def test_training_needs_consent_and_happens_once_across_restarts(tmp_path: Path) -> None:
+def test_training_needs_consent_and_happens_once_across_restarts(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The other tests convert parameters in the sandbox, which imports PyTorch for each.
+    monkeypatch.setattr("tier_local.extras.flock.parameters._run_child", _convert)
     network = SimulatedNetwork(tmp_path, [make_table(40)])
     for method in ("train", "evaluate"):
         assert connect(network).post("/call", json={"method": method}).json()["code"] == "policy_refused"

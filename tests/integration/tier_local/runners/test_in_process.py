@@ -18,6 +18,8 @@ from tier_local.common.network import Network
 from tier_local.learning.tasks.task import Task
 from tier_local.runners.network_checks import network_checks
 
+pytestmark = pytest.mark.usefixtures("forks")
+
 DEADLINE_SECONDS = 300.0
 
 
@@ -33,7 +35,7 @@ def endless(tmp_path_factory: pytest.TempPathFactory) -> LocalWorld:
 
 
 @pytest.fixture(scope="module")
-def trained(world: LocalWorld, tmp_path_factory: pytest.TempPathFactory) -> Path:
+def trained(world: LocalWorld, forks: None, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The folder of a finished train job."""
     out = tmp_path_factory.mktemp("trained")
     done = run(*world.job("train", out))

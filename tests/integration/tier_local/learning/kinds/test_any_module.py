@@ -1,8 +1,6 @@
 """The training loop on modules that have recurrent layers, batch normalization or unusual shapes."""
 
 from collections.abc import Callable
-from contextlib import closing
-from pathlib import Path
 
 import numpy as np
 import pytest
@@ -11,19 +9,11 @@ from torch import Tensor, nn
 
 from contracts.adapter.manifest import Manifest
 from contracts.digests import ZERO_DIGEST
-from tests.support.kind_data import make_series
-from tests.support.kind_tasks import DraftedTask
 from tests.support.task_specs import task_spec
-from tests.support.workers import NO_LIMITS, assert_close, ignore
+from tests.support.workers import ignore
 from tier_local.learning.data.records import Record
-from tier_local.learning.kinds import load_kind
 from tier_local.learning.kinds.module import Classifier, Fields
-from tier_local.learning.tasks.check import load_records
 from tier_local.learning.training.learner import Learner
-from tier_local.site.workers.agent import WorkerPlan
-from tier_local.site.workers.group import WorkerGroup
-from tier_local.site.workers.remote_learner import RemoteLearner
-from tier_local.site.workers.settings import WorkerSettings
 
 
 class Recurrent(nn.Module):
@@ -96,17 +86,3 @@ def test_an_error_in_a_kind_does_not_quote_the_record() -> None:
     assert not Experiment(Recurrent, 0.5).kind.encode([record], on_unusable=reasons.append).examples
     assert len(reasons) == 1
     assert "Secret" not in reasons[0]
-
-
-@pytest.mark.slow
-def test_two_ranks_match_one(tmp_path: Path) -> None:
-    task = DraftedTask(tmp_path, "forecasting", make_series(21), training={"steps": 5})
-    spec, kind = task.spec, load_kind(task.spec.data, None)
-    examples, parent = (
-        kind.encode(load_records(kind, task.rows)).examples,
-        spec.manifest.decode(task.initial),
-    )
-    plan = WorkerPlan(settings=WorkerSettings(per_machine=2), device="cpu", threads=1, model_cache=tmp_path)
-    with closing(WorkerGroup(plan, NO_LIMITS, ignore)) as group:
-        learners = RemoteLearner(group, None, spec, "ddp", None, ignore), Learner(kind, spec, 1)
-        assert_close(*(each.train(parent, examples, "1", 1, ignore).tensors for each in learners), parent)

@@ -1,7 +1,6 @@
 """A site keeps the labels that it lacks, and its mix of labels stays out of the shared model."""
 
 import json
-from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +18,7 @@ from tests.support.kind_data import Rows, write_rows
 from tests.support.local_policies import PRIVACY_LIMITS, make_private, with_privacy
 from tests.support.simulated_network import TABLE, SimulatedNetwork
 from tests.support.task_specs import task_spec
-from tests.support.workers import NO_LIMITS, assert_close, ignore
+from tests.support.workers import assert_close, ignore
 from tier_local.learning.data.records import Message, Record
 from tier_local.learning.evaluation.calibration import Calibration
 from tier_local.learning.evaluation.evaluator import Evaluator
@@ -34,10 +33,6 @@ from tier_local.learning.training import dp_sgd
 from tier_local.learning.training.label_offsets import MASKED, compute_offsets, with_offsets
 from tier_local.learning.training.learner import Learner
 from tier_local.site import mechanisms
-from tier_local.site.workers.agent import WorkerPlan
-from tier_local.site.workers.group import WorkerGroup
-from tier_local.site.workers.remote_learner import RemoteLearner
-from tier_local.site.workers.settings import WorkerSettings
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 THREE = {"labels": ["no", "yes", "absent"], "stratum_weights": "equal"}
@@ -213,15 +208,3 @@ def test_one_patient_changes_no_other_loss_of_a_private_vote(
     network.permit(privacy=PRIVACY_LIMITS)
     network.evaluate()
     assert losses == pytest.approx([np.log(2)] * 81)
-
-
-@pytest.mark.slow
-def test_two_ranks_use_the_offsets_of_the_whole_site(tmp_path: Path) -> None:
-    site = make_site(make_rows(20, 1), **THREE)
-    trained, offsets = site.train(), compute_offsets(site.kind, site.examples)
-    plan = WorkerPlan(settings=WorkerSettings(per_machine=2), device="cpu", threads=1, model_cache=tmp_path)
-    losses = site.compute_losses(trained, offsets)
-    with closing(WorkerGroup(plan, NO_LIMITS, ignore)) as group:
-        site.learner = RemoteLearner(group, None, site.spec, "ddp", None, ignore)
-        assert_close(site.train(), trained, site.parent)
-        assert site.compute_losses(trained, offsets) == pytest.approx(losses, abs=1e-5)

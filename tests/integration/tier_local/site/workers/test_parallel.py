@@ -3,16 +3,24 @@
 from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pytest
 
+from tests.integration.tier_local.learning.training.test_label_offsets import THREE, make_rows, make_site
 from tests.integration.tier_local.privacy.test_dp_sgd import sum_gradients
 from tests.support.chat_task import ChatTask, build_chat_task
+from tests.support.kind_data import make_series
+from tests.support.kind_tasks import DraftedTask
 from tests.support.local_policies import make_private
 from tests.support.workers import CASES, Comparison, assert_close, find_workers, ignore, start_two_workers
 from tier_local.common.errors import WorkerError
+from tier_local.learning.kinds import load_kind
+from tier_local.learning.tasks.check import load_records
+from tier_local.learning.training.label_offsets import compute_offsets
+from tier_local.learning.training.learner import Learner
 from tier_local.learning.training.training_state import TrainingState
 from tier_local.site.workers.group import WorkerGroup
 from tier_local.site.workers.remote_learner import RemoteLearner
@@ -52,6 +60,23 @@ def test_two_ranks_validate_like_one(group: WorkerGroup, context: ChatTask, stra
 
 def test_full_fine_tuning_matches(group: WorkerGroup, context: ChatTask) -> None:
     Comparison(group, context, "ddp", {"method": "full"}).check()
+
+
+def test_a_module_kind_matches(group: WorkerGroup, tmp_path: Path) -> None:
+    task = DraftedTask(tmp_path, "forecasting", make_series(21), training={"steps": 5})
+    spec, kind = task.spec, load_kind(task.spec.data, None)
+    examples, parent = kind.encode(load_records(kind, task.rows)).examples, spec.manifest.decode(task.initial)
+    learners = RemoteLearner(group, None, spec, "ddp", None, ignore), Learner(kind, spec, 1)
+    assert_close(*(each.train(parent, examples, "1", 1, ignore).tensors for each in learners), parent)
+
+
+def test_ranks_use_the_label_offsets_of_the_whole_site(group: WorkerGroup) -> None:
+    site = make_site(make_rows(20, 1), **THREE)
+    trained, offsets = site.train(), compute_offsets(site.kind, site.examples)
+    losses = site.compute_losses(trained, offsets)
+    site.learner = RemoteLearner(group, None, site.spec, "ddp", None, ignore)
+    assert_close(site.train(), trained, site.parent)
+    assert site.compute_losses(trained, offsets) == pytest.approx(losses, abs=1e-5)
 
 
 @pytest.mark.parametrize(
