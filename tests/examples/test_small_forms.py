@@ -1,12 +1,12 @@
 """Runs each reproduction's command with `--small`: real models and code, a few steps on generated data."""
 
 import json
-import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+from tests.support.commands import run_command
 from tests.support.paths import REPOSITORY
 
 # The glucose example starts a whole consortium, and takes longest.
@@ -16,20 +16,15 @@ SCRIPTS = sorted(
 
 
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda each: each.parent.name)
-def test_federated_training_beats_the_untrained_model(script: Path, tmp_path: Path) -> None:
-    subprocess.run(
-        [
-            sys.executable,
-            "-m",
-            f"examples.{script.parent.name}.run",
-            "--small",
-            "--threads=1",
-            "--out",
-            tmp_path / "out",
-        ],
-        cwd=REPOSITORY,
-        check=True,
-    )
+@pytest.mark.usefixtures("forks")
+def test_federated_training_beats_the_untrained_model(
+    script: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(REPOSITORY)
+    monkeypatch.setenv("PYTHONPATH", str(REPOSITORY))
+    module = f"examples.{script.parent.name}.run"
+    done = run_command([sys.executable, "-m", module, "--small", "--threads=1", "--out", tmp_path / "out"])
+    assert done.returncode == 0, done.stdout + done.stderr
     results = json.loads((tmp_path / "out" / "results.json").read_bytes())
     gains = [
         each["models"]["base"][each["metric"]]["difference"]["value"]

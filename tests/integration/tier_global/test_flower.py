@@ -30,6 +30,8 @@ from tier_global.flower.key import create_flower_key, read_public_flower_key
 from tier_global.node.config import NodeConfig
 from tier_global.node.status import read_status
 
+pytestmark = pytest.mark.usefixtures("forks")
+
 NODES = 2
 ROUND_TIMEOUT_S = 240.0
 REPLY_TIMEOUT_S = 120.0
@@ -139,7 +141,7 @@ class Consortium:
 
 
 @pytest.fixture(scope="module")
-def consortium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consortium]:
+def consortium(forks: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consortium]:
     with consortium_in(tmp_path_factory.mktemp("flower")) as consortium:
         for node in consortium.scripted.nodes:
             write_node(consortium, node)

@@ -35,7 +35,7 @@ def endless(tmp_path_factory: pytest.TempPathFactory) -> LocalWorld:
 
 
 @pytest.fixture(scope="module")
-def trained(world: LocalWorld, forks: None, tmp_path_factory: pytest.TempPathFactory) -> Path:
+def trained(forks: None, world: LocalWorld, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The folder of a finished train job."""
     out = tmp_path_factory.mktemp("trained")
     done = run(*world.job("train", out))

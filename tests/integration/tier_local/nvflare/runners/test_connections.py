@@ -23,7 +23,7 @@ from tier_local.nvflare.provisioning.connection import (
 from tier_local.nvflare.provisioning.kit_checks import probe_server
 from tier_local.nvflare.provisioning.members import edit_members, find_members_folder
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("forks")]
 
 SITE = "hospital-1"
 TIMEOUT_S = 120
@@ -63,7 +63,7 @@ def nat() -> Iterator[Nat]:
 
 
 @pytest.fixture(scope="module")
-def federation(nat: Nat, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Federation]:
+def federation(forks: None, nat: Nat, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Federation]:
     federation = provision(make_world(tmp_path_factory.mktemp("world")), (SITE,))
     kit = federation.kits[SITE]
     threading.Thread(target=nat.relay_to, args=(kit.server_address(),), daemon=True).start()

@@ -13,13 +13,11 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
 import pytest
-from nvflare.fuel.flare_api.api_spec import InternalError, JobNotRunning
 from safetensors.numpy import load_file
 
 from contracts.job import CANCEL_FILE
@@ -27,6 +25,8 @@ from contracts.protocol.network_policy import NetworkPolicy
 from contracts.validation.results import VALIDATION_FILE, Validation
 from deploy.consortium.deployed.ports import reserve_port
 from deploy.consortium.deployed.services import BIN
+from tests.support.commands import run_command
+from tests.support.deployed_rounds import end_standing_jobs, hold_site, list_active_jobs
 from tests.support.federation import (
     SITES,
     Federation,
@@ -67,7 +67,7 @@ from tier_local.site.policy.egress import EgressEvent, read_rows, verify_log
 from tier_local.site.policy.schema import read_policy
 from tier_local.site.settings import SiteFile
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("forks")]
 
 DEADLINE_SECONDS = 300.0
 
@@ -85,7 +85,7 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> LocalWorld:
 
 
 @pytest.fixture(scope="module")
-def federation(world: LocalWorld) -> Iterator[Federation]:
+def federation(forks: None, world: LocalWorld) -> Iterator[Federation]:
     federation = provision(world)
     allow_code_at_the_server(federation.kits["server"])
     for name in ("server", "hospital-1", "hospital-2"):
@@ -102,7 +102,7 @@ def federation(world: LocalWorld) -> Iterator[Federation]:
 
 
 @pytest.fixture(scope="module")
-def simulated(world: LocalWorld, tmp_path_factory: pytest.TempPathFactory) -> Path:
+def simulated(forks: None, world: LocalWorld, tmp_path_factory: pytest.TempPathFactory) -> Path:
     out = tmp_path_factory.mktemp("simulated")
     done = run(*world.job("train", out))
     assert (done.returncode, done.stderr) == (0, "")
@@ -111,19 +111,7 @@ def simulated(world: LocalWorld, tmp_path_factory: pytest.TempPathFactory) -> Pa
 
 @pytest.fixture
 def cold_start(federation: Federation) -> None:
-    """Ends the standing jobs. The sites then take seconds to load, in which a test can interrupt them."""
-    with federation.session() as session:
-        for job_id in list_active_jobs(session):
-            # The job may have ended since it was listed.
-            with suppress(InternalError, JobNotRunning):
-                session.abort_job(job_id)
-        wait_until(lambda: not list_active_jobs(session), "all jobs end")
-    # A site that was frozen learns later that its job has ended, and reports progress until then.
-    wait_until(lambda: not any(map(federation.list_job_processes, SITES)), "the sites' jobs end")
-
-
-def list_active_jobs(session: Any) -> list[str]:
-    return [job["job_id"] for job in session.list_jobs() if not job["status"].startswith("FINISHED")]
+    end_standing_jobs(federation)
 
 
 def arguments(federation: Federation, out: Path, purpose: str, network_file: Path | None = None) -> list[str]:
@@ -214,9 +202,10 @@ def test_deployed_validation_sums_the_hospitals_test_records(
     (own := world.hospital(2) / TEST_FILE).write_bytes(test.read_bytes())
     options = ["--spec", world.spec_file, "--network", network, "--adapter", file, "--out", tmp_path]
     try:
-        subprocess.run([BIN / "collegium", "node", "validate", *options], check=True)
+        done = run_command([BIN / "collegium", "node", "validate", *options])
     finally:
         own.unlink()
+    assert done.returncode == 0, done.stderr
     found = Validation.model_validate_json((tmp_path / VALIDATION_FILE).read_bytes())
     assert (found.sites, found.overall.records) == (2, 12)
 
@@ -398,22 +387,26 @@ def test_unreachable_server_gives_a_one_line_error(world: LocalWorld, tmp_path: 
 
 @pytest.mark.usefixtures("cold_start")
 def test_a_job_is_aborted_at_its_deadline(federation: Federation, tmp_path: Path) -> None:
-    done = run(*arguments(federation, tmp_path, "round-5"), "--deadline-unix-s", str(time.time() + 8))
+    with hold_site(federation.site_file("hospital-1")):
+        done = run(*arguments(federation, tmp_path, "round-5"), "--deadline-unix-s", str(time.time() + 8))
     assert done.returncode == 4
     assert "the deadline passed" in done.stderr
     with federation.session() as session:
         wait_until(lambda: not list_active_jobs(session), "all jobs end")
 
 
+@pytest.mark.usefixtures("cold_start")
 def test_a_job_is_aborted_when_the_node_cancels_it(federation: Federation, tmp_path: Path) -> None:
     with ThreadPoolExecutor(1) as node, federation.session() as session:
-        done = node.submit(run, *arguments(federation, tmp_path, "cancelled"))
-        wait_until(lambda: bool(list_active_jobs(session)), "the job is submitted")
-        (tmp_path / CANCEL_FILE).touch()
-        assert done.result().returncode == 4
+        with hold_site(federation.site_file("hospital-1")) as is_working:
+            done = node.submit(run, *arguments(federation, tmp_path, "cancelled"))
+            wait_until(is_working, "the site works")
+            (tmp_path / CANCEL_FILE).touch()
+            assert done.result().returncode == 4
         wait_until(lambda: not list_active_jobs(session), "all jobs end")
 
 
+@pytest.mark.usefixtures("cold_start")
 def test_a_job_ends_the_one_that_a_killed_node_left_behind(federation: Federation, tmp_path: Path) -> None:
     world, network = federation.world, Network.read(federation.network_file("deployed.json"))
 
@@ -422,12 +415,14 @@ def test_a_job_ends_the_one_that_a_killed_node_left_behind(federation: Federatio
         job, files = commands.describe_job("train", spec, world.initial_adapter_file, concurrency_group="1")
         commands.train(network, job, files, tmp_path / name)
 
-    with ThreadPoolExecutor(1) as killed_node, federation.session() as session:
-        old = killed_node.submit(train, "old")
-        wait_until(lambda: bool(list_active_jobs(session)), "the job is submitted")
-        before = list_active_jobs(session)
-        train("new")
-        assert isinstance(old.exception(), JobFailedError)
+    with ThreadPoolExecutor(2) as nodes, federation.session() as session:
+        with hold_site(federation.site_file("hospital-1")) as is_working:
+            old = nodes.submit(train, "old")
+            wait_until(is_working, "the site works")
+            before = list_active_jobs(session)
+            new = nodes.submit(train, "new")
+            assert isinstance(old.exception(), JobFailedError)
+        new.result()
         wait_until(lambda: not any(each in before for each in list_active_jobs(session)), "the old job ends")
 
 
@@ -477,15 +472,14 @@ def test_hostile_hospital_is_refused_and_cannot_abort_a_round(
         stderr=subprocess.DEVNULL,
         text=True,
     )
-    working = {site: federation.site_file(site).progress_file for site in SITES}
-    for file in working.values():
-        file.unlink(missing_ok=True)
+    (other_progress := federation.site_file("hospital-2").progress_file).unlink(missing_ok=True)
     try:
         wait_until(lambda: federation.connection_count(kit.name), "it has signed in")
-        job = start(arguments(federation, tmp_path, "round-8", network))
-        wait_until(lambda: all(file.exists() for file in working.values()), "both work")
-        held_up = federation.find_job_process("hospital-1")
-        os.kill(held_up, signal.SIGSTOP)
+        with hold_site(federation.site_file("hospital-1")) as is_working:
+            job = start(arguments(federation, tmp_path, "round-8", network))
+            wait_until(lambda: is_working() and other_progress.exists(), "both work")
+            # The attacks can take longer than a site can be held.
+            os.kill(held_up := federation.find_job_process("hospital-1"), signal.SIGSTOP)
         try:
             with federation.session() as session:
                 job_id = next(job["job_id"] for job in session.list_jobs() if job["status"] == "RUNNING")
