@@ -17,7 +17,7 @@ from nvflare.app_common.decomposers.numpy_decomposers import NumpyArrayDecompose
 from nvflare.fuel.f3.cellnet.cell import Cell
 from nvflare.fuel.f3.cellnet.core_cell import CoreCell
 from nvflare.fuel.f3.streaming.byte_receiver import RxTask
-from nvflare.fuel.f3.streaming.download_service import Downloadable, ProduceRC
+from nvflare.fuel.f3.streaming.download_service import Downloadable, ProduceRC, request_download_chunk
 from nvflare.fuel.f3.streaming.obj_downloader import ObjectDownloader
 
 from deploy.consortium.deployed.ports import reserve_port
@@ -124,16 +124,17 @@ def test_download_keeps_as_many_chunks_in_flight_as_the_holder_allows(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The holder replies only to a whole window at once, as if each took one round trip."""
+    """Requests leave only as a whole window, as if each took one round trip."""
     data, into = np.random.default_rng(0).bytes(2 * MAX_WINDOW * CHUNK_BYTES), BytesIO()
-    round_trip, produce, ahead = threading.Barrier(window, timeout=20.0), _ChunkProducer.produce, []
+    round_trip, ahead = threading.Barrier(window, timeout=20.0), []
 
-    def produce_together(producer: _ChunkProducer, state: Any, requester: str) -> object:
-        ahead.append((state["start"] - into.tell()) // CHUNK_BYTES + 1)
+    # They wait at the requester: the holder's shared thread pool need not run them all at once.
+    def request_together(**request: Any) -> object:
+        ahead.append((request["state"]["start"] - into.tell()) // CHUNK_BYTES + 1)
         round_trip.wait()
-        return produce(producer, state, requester)
+        return request_download_chunk(**request)
 
-    monkeypatch.setattr(_ChunkProducer, "produce", produce_together)
+    monkeypatch.setattr("tier_local.nvflare.file_transfer.request_download_chunk", request_together)
     holder = CellTransport(cells.holder, Signal(), 30.0, peers=holder_peers)
     other = CellTransport(cells.other, Signal(), 30.0, peers=other_peers)
     other.fetch(publish(holder, data, tmp_path), into, len(data))
@@ -150,7 +151,8 @@ def test_chunk_whose_reply_is_late_is_requested_again(
     def delay_first(producer: _ChunkProducer, state: Any, requester: str) -> object:
         reply = produce(producer, state, requester)
         if next(requests) == 0:
-            is_fetched.wait(30.0)
+            # Bounded, because the holder's thread pool may queue the second request behind this one.
+            is_fetched.wait(1.5 * REQUEST_SECONDS)
         return reply
 
     monkeypatch.setattr(_ChunkProducer, "produce", delay_first)
