@@ -146,21 +146,26 @@ def test_download_keeps_as_many_chunks_in_flight_as_the_holder_allows(
 def test_chunk_whose_reply_is_late_is_requested_again(
     cells: Cells, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    requests, is_fetched, produce = count(), threading.Event(), _ChunkProducer.produce
+    attempts, is_repeated, produce = count(), threading.Event(), _ChunkProducer.produce
 
-    def delay_first(producer: _ChunkProducer, state: Any, requester: str) -> object:
+    def produce_late(producer: _ChunkProducer, state: Any, requester: str) -> object:
         reply = produce(producer, state, requester)
-        if next(requests) == 0:
-            # Bounded, because the holder's thread pool may queue the second request behind this one.
-            is_fetched.wait(1.5 * REQUEST_SECONDS)
+        is_repeated.wait(60.0)
         return reply
 
-    monkeypatch.setattr(_ChunkProducer, "produce", delay_first)
+    # The requester releases the holder, whose thread pool may queue the second request behind the first.
+    def request_and_release(**request: Any) -> object:
+        if next(attempts):
+            is_repeated.set()
+            request["per_request_timeout"] = 30.0
+        return request_download_chunk(**request)
+
+    monkeypatch.setattr(_ChunkProducer, "produce", produce_late)
+    monkeypatch.setattr("tier_local.nvflare.file_transfer.request_download_chunk", request_and_release)
     holder, other = (CellTransport(cell, Signal(), REQUEST_SECONDS) for cell in (cells.holder, cells.other))
     other.fetch(publish(holder, b"late", tmp_path), into := BytesIO(), 4)
-    is_fetched.set()
     holder.close()
-    assert (into.getvalue(), next(requests)) == (b"late", 2)
+    assert (into.getvalue(), next(attempts)) == (b"late", 2)
 
 
 class HostileProducer(Downloadable):  # type: ignore[misc] # NVFlare ships no types
