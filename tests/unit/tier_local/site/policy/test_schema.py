@@ -87,6 +87,12 @@ def test_digest_depends_on_content_not_formatting(tmp_path: Path) -> None:
     assert make_policy(tmp_path, tasks=[], datasets={}).digest == one.digest
 
 
+def test_a_policy_of_format_2_keeps_the_digest_that_its_release_logged() -> None:
+    home = REPOSITORY / "tests/formats/states/0.2.0/hospital"
+    logged = json.loads((home / "state/egress.jsonl").read_text().splitlines()[-1])["entry"]
+    assert parse_policy((home / "policy/policy.json").read_text()).digest == logged["policy_digest"]
+
+
 @pytest.mark.parametrize("name", sorted(policy_fields()))
 def test_a_missing_field_permits_nothing(tmp_path: Path, name: str) -> None:
     fields = policy_fields()
