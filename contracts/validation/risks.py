@@ -127,10 +127,11 @@ class RiskTable:
         return replace(self, log_odds_CQ=recalibration.intercept + recalibration.slope * self.log_odds_CQ)
 
     def fit_recalibration(self) -> Recalibration:
-        """Return a logistic recalibration (Cox 1958) of exact records, as far as they show a need for one.
+        """Return a logistic recalibration (Cox 1958), as far as the outcomes show a need for one.
 
         A few dozen events would make a calibrated model worse. So a correction within its own 95% interval
-        is dropped, and a larger one is shrunk (the non-negative garrote, Breiman 1995).
+        is dropped, and a larger one is shrunk (the non-negative garrote, Breiman 1995). The table must come
+        from individual records, because the error of binning is ignored.
         """
         if not self.is_informative:
             return Recalibration()

@@ -600,6 +600,7 @@ class Run:
 
     @property
     def _label_offsets(self) -> Calibration | None:
+        """The offsets for the mix of labels at the hospital that owns this run, if one does."""
         return self._contents.owner.calibration if self._contents.owner else None
 
     def _read_recalibrations(self) -> dict[str, Calibration]:

@@ -58,7 +58,7 @@ def _select_named(replies: Mapping[str, ValidationReply]) -> dict[str, CohortSta
 def _count_records(
     send: Send, request: Validate, replies: Mapping[str, ValidationReply]
 ) -> DatasetStatistics | None:
-    """Return the sum of the sites' statistics. A site whose budget has none left still validates."""
+    """Return the sum of the sites' statistics. A site without the grant or budget for them is left out."""
     count, parts = Statistics(job=request.job.model_copy(update={"kind": "statistics"})), []
     for site, each in send(
         OutgoingRequest(count, ReplyReader.read_statistics, replies.keys(), spare_sites=len(replies))

@@ -57,6 +57,7 @@ _DAYS: tuple[Day, ...] = get_args(Day)
 Fingerprint = Annotated[str, StringConstraints(pattern=r"^[0-9a-f]{64}$")]
 DatasetName = Annotated[str, StringConstraints(pattern=r"^[a-z0-9][a-z0-9_\-]{0,63}$")]
 ROUND_USES: tuple[GrantedUse, ...] = ("train", "evaluate")
+"""The uses that take part in a task's rounds: training and voting."""
 VALIDATION_USES: tuple[GrantedUse, ...] = ("statistics", "validate")
 """The uses that a hospital grants if it only validates. The counts describe its patients in the report."""
 ROOT_DATASET = "default"
@@ -515,7 +516,11 @@ def parse_policy(data: str) -> Policy:
 
 
 def _convert_format_2(fields: dict[str, Any]) -> Policy:
-    """Keep validation for the tasks that train or vote. Any other grant may have been meant for counts."""
+    """Return a policy of format 2 in the current format.
+
+    A grant of `statistics` also gets `validate` if it trains or votes. Any other may have been meant only for
+    counts.
+    """
     policy = Policy.model_validate_json(json.dumps(fields | {SCHEMA_KEY: POLICY.tag}))
     converted = {
         digest: grant.model_copy(update={"uses": tuple(dict.fromkeys((*grant.uses, "validate")))})
