@@ -7,6 +7,7 @@ import argparse
 import calendar
 import math
 import os
+import signal
 import subprocess
 import sys
 import time
@@ -219,6 +220,8 @@ def main() -> int:
     parser.add_argument("--also", type=parse_suites, default=[], help="suites to add as far as time allows")
     parser.add_argument("suites", type=parse_suites, help=parse_suites.__doc__)
     parser.add_argument("pytest_arguments", nargs=argparse.REMAINDER)
+    # A shell's background job ignores Ctrl-C, and so would the processes that tests interrupt.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     options, lines, has_failed = parser.parse_args(), [], False
     deadline_s = time.monotonic() + 60 * options.minutes
     for name in dict.fromkeys([*options.suites, *options.also]):

@@ -192,29 +192,37 @@ def test_deployed_workflows_and_scripts_match_the_simulator(
     assert report_in(tmp_path / "deployed")["adapter_digest"] == report_in(tmp_path)["adapter_digest"]
 
 
-@pytest.mark.usefixtures("permit")
+@pytest.fixture
+def with_test_records(world: LocalWorld) -> Iterator[None]:
+    """Gives each site 12 test records until the test ends."""
+    files = [world.hospital(number) / TEST_FILE for number in (1, 2)]
+    for seed, file in enumerate(files, 7):
+        write_records(file, 12, random.Random(seed))
+    yield
+    for file in files:
+        file.unlink()
+
+
+@pytest.mark.usefixtures("permit", "with_test_records")
 def test_deployed_validation_sums_the_hospitals_test_records(
     federation: Federation, simulated: Path, tmp_path: Path
 ) -> None:
     world, network = federation.world, federation.network_file("deployed.json")
-    spec, file, test = world.spec, simulated / "adapter.safetensors", tmp_path / TEST_FILE
-    write_records(test, 12, random.Random(7))
-    (own := world.hospital(2) / TEST_FILE).write_bytes(test.read_bytes())
+    spec, file = world.spec, simulated / "adapter.safetensors"
     options = ["--spec", world.spec_file, "--network", network, "--adapter", file, "--out", tmp_path]
-    try:
-        done = run_command([BIN / "collegium", "node", "validate", *options])
-    finally:
-        own.unlink()
+    done = run_command([BIN / "collegium", "node", "validate", *options])
     assert done.returncode == 0, done.stderr
     found = Validation.model_validate_json((tmp_path / VALIDATION_FILE).read_bytes())
-    assert (found.sites, found.overall.records) == (2, 12)
+    assert (found.sites, found.overall.records) == (2, 24)
 
     kind = load_kind(spec.data, model_cache.find(spec.base_model, world.model_cache))
-    examples = kind.encode(read_records(test, spec.data)).examples
+    records = [read_records(world.hospital(number) / TEST_FILE, spec.data) for number in (1, 2)]
+    examples = kind.encode([*records[0], *records[1]]).examples
     losses = Learner(kind, spec, 1).evaluate_per_example({"new": load_file(file)}, examples, lambda *_: None)
     assert found.overall.metrics["loss_nats"].value == pytest.approx(losses["new"].mean(), abs=0.01)
 
 
+@pytest.mark.usefixtures("with_test_records")
 def test_delivery_shares_its_standing_job_with_validation(federation: Federation, tmp_path: Path) -> None:
     spec, network = federation.world.spec, Network.read(federation.network_file("deployed.json"))
     (file := tmp_path / "final").write_bytes(build_final_model(spec))
