@@ -7,7 +7,6 @@ from pathlib import Path
 from collegium.common.cli.output import print_status
 from collegium.common.machine.api.app import Health, MachineApi
 from collegium.common.machine.api.notifications import NotifySettings
-from collegium.common.machine.api.store import ApiStore
 from collegium.common.machine.operations.routes import build_routers
 from collegium.common.system.api_settings import ApiSettings
 from collegium.common.system.sandbox import Sandbox
@@ -38,8 +37,9 @@ def _read_startup_settings(file: Path) -> object:
 
 def _revoke_unlisted(file: Path) -> None:
     for name in NodeInstallation.load(file).revoke_unlisted_hospitals():
-        print_status(f"{name} is no longer in `sites`, so its key is revoked; to undo that, invite it again")
-        ApiStore(file).audit_command(f"remove hospital {name}, which {file.name} no longer lists")
+        print_status(
+            f"{name} is no longer in `sites`, so its access is revoked; to undo that, invite it again"
+        )
 
 
 def _read_health(file: Path) -> Health:

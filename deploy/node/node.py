@@ -13,6 +13,8 @@ import collegium
 from collegium.common.cli.output import CommandError, bad_input, print_status
 from collegium.common.machine.commands import validate_input
 from collegium.common.machine.errors import MachineStateError, UnknownItemError, translate_errors
+from collegium.common.machine.operations.commands import LocalCaller
+from collegium.common.machine.operations.declaration import Operation
 from collegium.common.system.settings_file import update_setting
 from collegium.common.system.setup import lock_setup_folder
 from contracts.api.lifecycle import TaskStatus, Wait
@@ -44,6 +46,7 @@ from tier_local.nvflare.provisioning import invites, provision
 from tier_local.nvflare.provisioning.connection import (
     ClientGreeting,
     ConnectionFailedError,
+    InvitedRequest,
     connect_to_server,
 )
 from tier_local.nvflare.provisioning.kit import NODE_NAME_MARKER, Kit, hash_certificate, read_certificate
@@ -191,9 +194,6 @@ class NodeInstallation:
 
     def certify_invited_hospital(self) -> str | None:
         """Sign the next invited hospital's request at the server, if any, and return a line for the log."""
-        # Imported late, because `collegium node start` does not need SQLAlchemy.
-        from collegium.common.machine.api.store import ApiStore
-
         config = self.config
         if not self.list_open_invites() or (admin_kit := Network.read(config.file).admin_kit) is None:
             return None
@@ -204,8 +204,8 @@ class NodeInstallation:
         with lock_setup_folder(config.file.parent):
             if sent.name not in self._read_sites():
                 raise UnknownItemError(f"{sent.name} is not a hospital of this network")
-            key = invites.accept_request(require_ca_folder(config), get_members_folder(config), sent)
-        ApiStore(config.file).audit_command(f"certify hospital {sent.name} with key {key}")
+            caller = LocalCaller("node", config.file, None)
+            key = _certify_hospital.perform(caller, config=config, sent=sent)
         return f"{sent.name} has used its invite for the key {key}"
 
     def remove_hospital(self, name: str) -> None:
@@ -233,19 +233,13 @@ class NodeInstallation:
                 ) from error
 
     def revoke_unlisted_hospitals(self) -> list[str]:
-        """Revoke the keys of hospitals that were deleted from `sites` by hand, and return their names."""
+        """Revoke the keys and invites of hospitals deleted from `sites` by hand, and return their names."""
         if not (folder := get_members_folder(self.config)).exists():
             return []
-        # `sites` is read under the list's lock, so that a hospital certified meanwhile keeps its key.
         with edit_members(folder) as members:
-            network = Network.read(self.config.file)
-            listed = {read_server_address(network)[0], *(site.name for site in network.sites)}
-            unlisted = [name for name in members if name not in listed and NODE_NAME_MARKER not in name]
-            for name in unlisted:
-                del members[name]
-            for name in invites.read_invites(folder).keys() - listed:
-                invites.revoke_invite(folder, name)
-        return unlisted
+            names = _list_unlisted(self.config, members)
+        caller = LocalCaller("node", self.config.file, None)
+        return [name for name in names if _revoke_unlisted.perform(caller, config=self.config, name=name)]
 
     def count_tasks(self) -> int:
         """Return the number of tasks on chain. Their ids start at 1."""
@@ -361,6 +355,31 @@ class NodeInstallation:
     def _write_sites(self, sites: dict[str, dict[str, Any]]) -> None:
         validate_input(Network, self.config.network | {"sites": list(sites.values())})
         update_setting(self.config.file, "sites", list(sites.values()), table="network")
+
+
+@Operation(
+    route=None, command=None, audit="certify hospital {sent.name}", audit_result=lambda key: {"key": key}
+)
+def _certify_hospital(config: NodeConfig, sent: InvitedRequest) -> str:
+    return invites.accept_request(require_ca_folder(config), get_members_folder(config), sent)
+
+
+@Operation(route=None, command=None, audit="remove hospital {name}, which {config.file.name} no longer lists")
+def _revoke_unlisted(config: NodeConfig, name: str) -> bool:
+    with edit_members(folder := get_members_folder(config)) as members:
+        # Checked again under the list's lock, so that a hospital certified meanwhile keeps its key.
+        if is_unlisted := name in _list_unlisted(config, members):
+            members.pop(name, None)
+            invites.revoke_invite(folder, name)
+    return is_unlisted
+
+
+def _list_unlisted(config: NodeConfig, members: Mapping[str, str]) -> list[str]:
+    """Return the hospitals that have a key or an invite, but are not in `sites`."""
+    known = {*members, *invites.read_invites(get_members_folder(config))}
+    network = Network.read(config.file)
+    listed = {read_server_address(network)[0], *(site.name for site in network.sites)}
+    return sorted(name for name in known if name not in listed and NODE_NAME_MARKER not in name)
 
 
 def serve_invites(file: Path, is_done: Callable[[], bool] = lambda: False) -> None:

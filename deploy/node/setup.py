@@ -16,6 +16,8 @@ from collegium.common.http.client import Transport
 from collegium.common.http.proxies import apply_proxy_settings
 from collegium.common.machine.commands import run_as_owner, validate_input
 from collegium.common.machine.errors import translate_errors
+from collegium.common.machine.operations.commands import LocalCaller
+from collegium.common.machine.operations.declaration import Operation
 from collegium.common.system.files import atomic_write
 from collegium.common.system.privileges import (
     find_owner,
@@ -24,7 +26,6 @@ from collegium.common.system.privileges import (
     switch_to_owner,
 )
 from collegium.common.system.settings_file import render_toml
-from contracts.audit.log import AuditOutcome
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.protocol.invite import Invite
 from contracts.protocol.messages import ZERO_ADDRESS
@@ -209,16 +210,21 @@ def renew(settings_file: Path) -> datetime:
             f"server_kit in {settings_file} is missing or belongs to another user: run this as root"
         )
 
+    until: datetime = _renew_kits.perform(
+        LocalCaller("node", settings_file, None),
+        settings_file=settings_file,
+        config=config,
+        network=network,
+        kit=kit,
+    )
+    return until
+
+
+@Operation(route=None, command=None, audit="renew the certificates")
+def _renew_kits(settings_file: Path, config: NodeConfig, network: Network, kit: Path) -> datetime:
     def create_request() -> bytes:
         old = Kit.load(kit)
         return provision.create_request(kit, network.name, old.name, old.role, old.server_address()[1])
-
-    def audit(outcome: AuditOutcome) -> None:
-        # Imported here because `start` must not keep SQLAlchemy in memory.
-        from collegium.common.machine.api.store import ApiStore
-        from collegium.common.web.audit_context import build_local_context
-
-        ApiStore(settings_file).audit(build_local_context("renew the certificates"), outcome)
 
     def sign() -> tuple[bytes, str]:
         ca_folder, members = require_ca_folder(config), get_members_folder(config)
@@ -233,12 +239,9 @@ def renew(settings_file: Path) -> datetime:
     def install() -> datetime:
         return provision.install_kit(kit, signed, fingerprint).certificate().not_valid_after_utc
 
-    run_as_owner(settings_file.parent, type(None), lambda: audit("started"))
     request = run_as_owner(kit, bytes, create_request)
     signed, fingerprint = run_as_owner(settings_file.parent, tuple[bytes, str], sign)
-    valid_until = run_as_owner(kit, datetime, install)
-    run_as_owner(settings_file.parent, type(None), lambda: audit("done"))
-    return valid_until
+    return run_as_owner(kit, datetime, install)
 
 
 def require_ca_folder(config: NodeConfig) -> Path:

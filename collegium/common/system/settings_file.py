@@ -255,19 +255,22 @@ def stop_when_changed(path: Path, needs_restart: Callable[[], bool], error_type:
     Args:
         path: The file.
         needs_restart: Called once at first, and then after each edit.
-        error_type: What it raises for invalid settings. The error is printed, and the process keeps running.
+        error_type: What it raises for invalid settings. The error is printed once, and the process keeps
+            running and tries again, because the cause may pass, as a locked audit log does.
     """
 
     def watch() -> None:
-        checked_ns, must_stop = 0, False
+        checked_ns, modified_ns, must_stop = 0, 0, False
+        reported = None
         while not must_stop:
             time.sleep(_WATCH_INTERVAL_S)
             try:
                 if (modified_ns := path.stat().st_mtime_ns) != checked_ns:
-                    checked_ns = modified_ns
-                    must_stop = needs_restart()
+                    must_stop, checked_ns = needs_restart(), modified_ns
             except (OSError, error_type) as error:
-                sys.stderr.write(f"the edited settings were not applied: {error}\n")
+                if reported != (failure := (modified_ns, str(error))):
+                    sys.stderr.write(f"the edited settings were not applied: {error}\n")
+                reported = failure
         os.kill(os.getpid(), signal.SIGTERM)
 
     threading.Thread(target=watch, daemon=True).start()

@@ -115,7 +115,7 @@ class ApiStore:
         with self.database.write() as unit:
             unit.execute(delete(TokenRow))
         self._write_first_token()
-        self.audit_command(action)
+        self.audit(build_local_context(action), "done")
 
     def authenticate(self, secret: str) -> Token | None:
         """Return the token with this secret, unless it is unknown, expired or revoked. Waits for no lock."""
@@ -140,10 +140,6 @@ class ApiStore:
         entry = context.entry(outcome, now_unix_s())
         with self.database.write() as unit:
             return unit[AuditLog].append(DetailRow.attach(unit, entry, detail)).number
-
-    def audit_command(self, action: str) -> None:
-        """Append a completed action of the machine's own user to the audit log."""
-        self.audit(build_local_context(action), "done")
 
     def list_events(self, after: Key | None, limit: int) -> Page[AuditEvent]:
         """Return one page of the audit log, oldest first."""

@@ -50,6 +50,7 @@ from collegium.common.system.checks import DoctorReport
 from collegium.common.system.files import locked_folder
 from collegium.common.system.privileges import become_owner
 from collegium.common.system.settings_file import Machine, find_settings
+from contracts.audit.log import AuditOutcome
 from contracts.sanitize import describe_validation_error
 
 if TYPE_CHECKING:
@@ -94,27 +95,35 @@ def confirm(action: str) -> None:
         raise CommandError("nothing was changed; scripts can pass --yes", exit_code=ExitCode.REFUSED)
 
 
-class _LocalCaller(Caller):
-    """A command, which runs as the service's user."""
+class LocalCaller(Caller):
+    """A command, or a service that acts by itself."""
 
     @cached_property
     def store(self) -> "ApiStore":
+        """The machine's audit log and tokens."""
         from collegium.common.machine.api.store import ApiStore
 
         return ApiStore(self.settings_file.resolve(strict=True))
 
     @property
     def paging(self) -> "Paging":
+        """All items."""
         from collegium.common.web.pagination import Paging
 
         return Paging("", sys.maxsize, None)
 
+    def audit(self, action: str, outcome: AuditOutcome, reason: str | None, detail: str | None) -> int:
+        """Append the row as the service's user, even if this process stays root."""
+        return call_as_owner(self.settings_file, int, partial(super().audit, action, outcome, reason, detail))
+
     def build_audit_context(self, action: str) -> "AuditContext":
+        """Name the current Unix user."""
         from collegium.common.web.audit_context import build_local_context
 
         return build_local_context(action)
 
     def finish(self, work: Deferred[Any], row: int | None) -> Any:
+        """Run the work at once."""
         return work.run(print_status)
 
 
@@ -289,7 +298,7 @@ class _CommandForm:
 
     def _perform(self, file: Path, arguments: dict[str, Any]) -> dict[str, Any]:
         """Return the final arguments, with the `result`."""
-        operation, caller = self._operation, _LocalCaller(self._role, file, None)
+        operation, caller = self._operation, LocalCaller(self._role, file, None)
         if operation.takes(self._role):
             arguments = arguments | {self._role: self._load(file)}
         if operation.ask is not None:

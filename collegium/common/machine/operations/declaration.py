@@ -161,6 +161,10 @@ class Caller(ABC):
         """Return whether it may do what needs this scope."""
         return self.token is None or self.token.scope.includes(scope)
 
+    def audit(self, action: str, outcome: AuditOutcome, reason: str | None, detail: str | None) -> int:
+        """Append a row about this caller's action to the audit log, and return its number."""
+        return self.store.audit(replace(self.build_audit_context(action), reason=reason), outcome, detail)
+
     @abstractmethod
     def build_audit_context(self, action: str) -> "AuditContext":
         """Return who does this action, for the audit log."""
@@ -178,7 +182,8 @@ class Operation:
         route: The method and the path. None if the operation needs a key or a path from its caller.
         command: The usage line. Words in capitals are inputs, and brackets make one optional. Operations
             that share a command differ in the rest of that line, as `git tag` and `git tag --delete NAME` do.
-            All other inputs become options. None for a view that only programs need.
+            All other inputs become options. None for a view that only programs need. With neither route
+            nor command, the machine's own code performs the operation, as a `LocalCaller`.
         scope: What a token needs.
         for_reviewers: The scope `review` is enough too.
         audit: The audit log's text, with inputs in braces. None if the operation changes nothing.
@@ -247,7 +252,7 @@ class Operation:
             return self._run(caller, arguments, None)
         action, row = sanitize_line((self.audit or self.name).format(**arguments)), None
         if not self.is_emergency:
-            row = caller.store.audit(caller.build_audit_context(action), "started", self._describe(arguments))
+            row = caller.audit(action, "started", None, self._describe(arguments))
         try:
             with translate_errors():
                 result = self._run(caller, arguments, row)
@@ -288,9 +293,7 @@ class Operation:
     ) -> None:
         def write() -> None:
             try:
-                caller.store.audit(
-                    replace(caller.build_audit_context(action), reason=reason), outcome, detail
-                )
+                caller.audit(action, outcome, reason, detail)
             except Exception as error:  # Whatever is wrong with the log, the caller must learn the outcome.
                 print_status(f"warning: the audit log lacks that `{action}` was {outcome}: {error}")
 

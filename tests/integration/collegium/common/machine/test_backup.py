@@ -3,9 +3,13 @@
 import json
 import os
 import shutil
+import sqlite3
+from collections.abc import Callable
+from contextlib import closing, suppress
 from io import BytesIO
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 from zipfile import ZipFile
 
 import pyrage
@@ -14,10 +18,11 @@ from typer.testing import CliRunner
 
 import collegium
 from collegium.cli.main import app
+from collegium.common.cli.output import CommandError
 from collegium.common.machine import encryption
 from collegium.common.machine.api.store import ApiStore
 from deploy.node.node import NodeInstallation
-from deploy.node.setup import certify_local_hospital
+from deploy.node.setup import certify_local_hospital, renew
 from tests.support.backup_keys import IDENTITY, RECIPIENT, write_identity
 from tests.support.federation import shared_nvflare_imports
 from tests.support.node_settings import set_settings, write_hospital_settings
@@ -29,6 +34,7 @@ from tier_global.node.factory import open_node_database
 from tier_global.rounds.stages import Stage
 from tier_local.hospital.hospital import Hospital
 from tier_local.nvflare.provisioning import provision
+from tier_local.nvflare.provisioning.connection import ServerGreeting
 from tier_local.nvflare.provisioning.invites import create_invite
 from tier_local.nvflare.provisioning.kit import Kit
 from tier_local.nvflare.provisioning.members import edit_members, read_members
@@ -293,3 +299,42 @@ def test_node_renews_the_keys_of_its_server_and_admin(node: Path) -> None:
         assert read_members(node / "members")[kit.name] == kit.read_key_fingerprint() != before[kit.name]
     rows = ApiStore(node / "node.toml").list_events(None, 99).items
     assert [row.outcome for row in rows if row.operation == "renew the certificates"] == ["started", "done"]
+
+
+@pytest.mark.parametrize(
+    ("change", "outcome"),
+    [
+        (lambda file: NodeInstallation.load(file).certify_invited_hospital(), "refused"),
+        (lambda file: NodeInstallation.load(file).revoke_unlisted_hospitals(), "done"),
+        (renew, "refused"),
+    ],
+    ids=["certify", "revoke", "renew"],
+)
+def test_a_nodes_own_changes_are_audited_first(
+    node: Path, change: Callable[[Path], object], outcome: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def read_files() -> dict[Path, bytes]:
+        files = (each for each in node.rglob("*") if each.is_file() and each.parent != store.folder)
+        return {each: each.read_bytes() for each in files}
+
+    monkeypatch.setattr("collegium.common.database.engine.LOCK_TIMEOUT_S", 0.05)
+    store = ApiStore(file := node / "node.toml")
+    with edit_members(node / "members") as members:
+        members["south"] = "2" * 64
+    # Certifying fails on the malformed request, which revokes the invite, and renewing at its first step.
+    sent = create_invite(node / "ca", node / "members", "aurora", "north", 3600).sign(b"malformed")
+    monkeypatch.setattr(
+        "deploy.node.node.connect_to_server", lambda *_: (Mock(), ServerGreeting(request=sent))
+    )
+    monkeypatch.setattr(provision, "create_request", Mock(side_effect=PermissionError))
+    before = read_files()
+
+    with closing(sqlite3.connect(store.folder / "api.sqlite", isolation_level=None)) as log:
+        log.execute("BEGIN IMMEDIATE")
+        with pytest.raises(CommandError) as raised:
+            change(file)
+    assert (raised.value.code, read_files()) == ("unavailable", before)
+
+    with suppress(CommandError):
+        change(file)
+    assert [row.outcome for row in store.list_events(None, 9).items] == ["started", outcome]

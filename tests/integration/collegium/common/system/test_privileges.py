@@ -27,6 +27,7 @@ from collegium.cli.main import app
 from collegium.common.cli.output import CommandError
 from collegium.common.http.ca_bundle import CA_VARIABLE, CaBundleError, load_ssl_context
 from collegium.common.machine import commands as machine
+from collegium.common.machine.operations.commands import LocalCaller
 from collegium.common.machine.units import render_paths_directive
 from collegium.common.system import privileges
 from collegium.common.system.privileges import (
@@ -245,6 +246,12 @@ def test_node_user_cannot_choose_the_server_user(root_folder: Path, kit: str) ->
         node_setup.renew(settings)
     with pytest.raises(UnsafePathError):
         units.render_node_units(settings, with_server_kit(root_folder / kit), None)
+
+
+def test_root_writes_audit_rows_as_the_services_user(root_folder: Path) -> None:
+    settings = write(root_folder / "users/node.toml", user=USER)
+    assert LocalCaller("node", settings, None).audit("renew", "started", None, None) == 1
+    assert {each.stat().st_uid for each in settings.with_name("api").iterdir()} == {USER.pw_uid}
 
 
 def with_server_kit(kit: Path) -> NodeConfig:
