@@ -21,7 +21,7 @@ GrantedUse = Literal["train", "evaluate", "statistics", "validate"]
 JobKind = Literal[GrantedUse, "deliver"]
 OtherDestination = Literal["flock", "site_report"]
 """`flock` is a FLock task's other participants. A `site_report` names the hospital in a validation."""
-Destination = Literal["consortium", "flock"]
+ResultDestination = Literal["consortium", "flock"]
 CANCEL_FILE = "cancel"
 """The node creates this file in a running job's output folder once it no longer needs the result."""
 
@@ -63,7 +63,7 @@ class Job(BaseModel):
     purpose: str = Field(default_factory=lambda: secrets.token_hex(16), pattern=r"^[A-Za-z0-9._:\-]{1,96}$")
     concurrency_group: str | None = None
     policy_digest: Digest | None = None
-    destination: Destination = "consortium"
+    destination: ResultDestination = "consortium"
     is_dry_run: bool = False
 
     @field_validator("spec", mode="plain")

@@ -14,8 +14,8 @@ import typer
 from collegium.common.cli.output import CommandGroup, CommandResult, bad_input, print_status
 from orchestrator.cli.client import TokenFileOption, UrlOption, open_hub
 from orchestrator.cli.inputs import read_json_object
-from orchestrator.cli.server import ConfigOption
-from orchestrator.cli.waiting import Wait, action_result
+from orchestrator.cli.server import HubConfigOption
+from orchestrator.cli.waiting import WaitSecondsOption, action_result
 from tier_local.cli.common import CacheOption, translate_local_errors
 from tier_local.common.files import DEFAULT_CACHE
 
@@ -47,8 +47,8 @@ def submit(
     model_cache: CacheOption = DEFAULT_CACHE,
     url: UrlOption = None,
     token_file: TokenFileOption = None,
-    _config: ConfigOption = None,
-    wait_s: Wait = None,
+    _config: HubConfigOption = None,
+    wait_s: WaitSecondsOption = None,
 ) -> CommandResult:
     """Build a task, upload it, and ask the council to create it. Needs an admin token."""
     from contracts.protocol.terms import parse_term_assignments

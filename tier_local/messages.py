@@ -17,7 +17,7 @@ from contracts.aggregation.spec import MAX_CONTRIBUTIONS
 from contracts.api.statistics import DatasetStatistics
 from contracts.api.status import SiteHeartbeat
 from contracts.digests import Digest
-from contracts.job import Destination, Job, JobKind
+from contracts.job import Job, JobKind, ResultDestination
 from contracts.protocol.terms import MAX_ROUNDS
 from contracts.task import TaskSpec
 from contracts.task.recipe import Recipe, list_proposals
@@ -73,7 +73,7 @@ class JobHeader(_StrictModel):
     """The task's round, which determines the learning rate."""
     approved_policy_digests: dict[SiteName, Digest] = {}
     """The digests with which the network approved the task. Each site compares its own with its policy."""
-    destination: Destination = "consortium"
+    destination: ResultDestination = "consortium"
     members: Annotated[tuple[SiteName, ...], Field(max_length=100)] = ()
     """The sites of a swarm, or of a job with secure aggregation."""
 

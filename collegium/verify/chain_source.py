@@ -23,9 +23,9 @@ from collegium.verify.verdict import Checkpoint
 from contracts.digests import is_digest
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.events import (
+    ContractEvent,
     CouncilChanged,
     Drawn,
-    Event,
     EventDecoder,
     Funded,
     InvalidLogError,
@@ -224,7 +224,7 @@ class ChainSource:
             raise
         return view
 
-    def _read_view_results(self, task: int, events: Sequence[Event]) -> dict[ViewCall, Any]:
+    def _read_view_results(self, task: int, events: Sequence[ContractEvent]) -> dict[ViewCall, Any]:
         admitted = [event for event in events if isinstance(event, NodeAdmitted)]
         kinds: dict[ViewCall, Any] = {
             ViewCall("Council", "members"): tuple[str, ...],
@@ -254,7 +254,7 @@ class ChainSource:
         held = self.views({ViewCall("TestToken", "balanceOf", (treasury,)): int}, token)
         return self.views(kinds | dict.fromkeys(amounts, int)) | held
 
-    def _wallets(self, events: Iterable[Event]) -> frozenset[str]:
+    def _wallets(self, events: Iterable[ContractEvent]) -> frozenset[str]:
         accounts: set[str] = set()
         for event in events:
             if isinstance(event, NodeAdmitted | SignerRotated):
@@ -277,7 +277,7 @@ class ChainSource:
             return BlockSemantics()
         return probe_block_semantics(self._rpc, self.block)
 
-    def _reported_seeds(self, events: Iterable[Event]) -> dict[int, str]:
+    def _reported_seeds(self, events: Iterable[ContractEvent]) -> dict[int, str]:
         numbers = sorted({event.seed_block for event in events if isinstance(event, RoundRequested)})
         calls = {ViewCall("BlockhashRandomness", "seedOf", (number,)): SeedView for number in numbers}
         try:

@@ -32,17 +32,17 @@ app = typer.Typer(
     pretty_exceptions_show_locals=False,
 )
 
-TaskOption = Annotated[int, typer.Option(min=1, help="The task's number on the chain.")]
+_TaskOption = Annotated[int, typer.Option(min=1, help="The task's number on the chain.")]
 RpcUrlsOption = Annotated[
     list[str],
     typer.Option(
         envvar="COLLEGIUM_RPC_URL", help="The chain's JSON-RPC URL. Repeat it to require that several agree."
     ),
 ]
-DeploymentOption = Annotated[
+_DeploymentOption = Annotated[
     Path, typer.Option(envvar="COLLEGIUM_DEPLOYMENT_FILE", help="The deployment file.")
 ]
-TimeoutOption = Annotated[
+_TimeoutOption = Annotated[
     float, typer.Option(min=1, max=1e6, help="The time limit of one check, in seconds.")
 ]
 
@@ -53,8 +53,8 @@ _watch_option = partial(typer.Option, rich_help_panel=_WATCHING)
 @app.callback(invoke_without_command=True)
 def verify(
     context: typer.Context,
-    task: TaskOption,
-    deployment: DeploymentOption,
+    task: _TaskOption,
+    deployment: _DeploymentOption,
     rpc_url: RpcUrlsOption = [],  # noqa: B006
     artifacts: Annotated[
         str | None,
@@ -84,7 +84,7 @@ def verify(
         typer.Option(help="A file of keys to pin: 'council THRESHOLD MEMBER…', or lines of 'NODE KEY'."),
     ] = None,
     token_file: Annotated[Path | None, typer.Option(help="A file with the API token for the hub.")] = None,
-    timeout_s: TimeoutOption = 3600.0,
+    timeout_s: _TimeoutOption = 3600.0,
     as_json: JsonOption = False,
     facts: Annotated[bool, typer.Option("--facts", help="List every fact that agrees.")] = False,
     watch: Annotated[

@@ -19,7 +19,7 @@ from collegium.verify.errors import NO_VERDICT_ERRORS
 from collegium.verify.facts import BlockStamp, TaskFacts
 from collegium.verify.verdict import Checkpoint, Suspect
 from contracts.protocol.deployment import Deployment
-from contracts.protocol.events import Event
+from contracts.protocol.events import ContractEvent
 
 _T = TypeVar("_T")
 _MAX_LAG_S = 300
@@ -170,7 +170,7 @@ def _flatten(value: object, path: str = "") -> Iterator[tuple[str, object]]:
     elif isinstance(value, Mapping):
         for key, each in value.items():
             yield from _flatten(each, f"{path}.{key}")
-    elif is_dataclass(value) and not isinstance(value, Event):
+    elif is_dataclass(value) and not isinstance(value, ContractEvent):
         for field in fields(value):
             yield from _flatten(getattr(value, field.name), f"{path}.{field.name}")
     else:

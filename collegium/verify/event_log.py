@@ -9,7 +9,7 @@ from collections import deque
 
 from collegium.verify.comparison import Comparison, build_mismatch
 from collegium.verify.facts import LoggedEvent, TaskFacts, applies_to_task
-from contracts.protocol.events import Approved, Event, Revoked, TaskCreated
+from contracts.protocol.events import Approved, ContractEvent, Revoked, TaskCreated
 
 _COUNTED_OVER_ALL_TASKS = (TaskCreated, Approved, Revoked)
 """These events of other tasks matter too: they determine task numbers and the nodes' nonces."""
@@ -33,7 +33,7 @@ class EventLog:
         """The timestamp of the block whose events are being replayed."""
         return self._facts.blocks[self.block].time_unix_s
 
-    def next_step(self) -> Event | None:
+    def next_step(self) -> ContractEvent | None:
         """Move the replay to the next on-chain event's block, and return that event unconsumed.
 
         If no event is left, moves to the block at which the task is verified and returns None.
@@ -41,7 +41,7 @@ class EventLog:
         self.block = self._events[0].block if self._events else self._facts.block
         return self.peek()
 
-    def peek(self, ahead: int = 0) -> Event | None:
+    def peek(self, ahead: int = 0) -> ContractEvent | None:
         """Return an upcoming on-chain event without consuming it; ``ahead=0`` is the next one.
 
         Returns None if the block that is being replayed has no such event.
@@ -53,7 +53,7 @@ class EventLog:
         """Remove and return the next on-chain event to replay."""
         return self._events.popleft()
 
-    def expect(self, event: Event) -> None:
+    def expect(self, event: ContractEvent) -> None:
         """Consume the next on-chain event and check that it equals ``event``, field by field.
 
         Raises:

@@ -12,7 +12,7 @@ from contracts.protocol.events import (
     Approved,
     Attested,
     Committed,
-    Event,
+    ContractEvent,
     GroupEvent,
     Proposed,
     Revoked,
@@ -48,7 +48,7 @@ class BlockStamp:
 class LoggedEvent:
     """An event and the number of its block."""
 
-    event: Event
+    event: ContractEvent
     block: int
 
 

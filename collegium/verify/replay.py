@@ -12,7 +12,7 @@ from collegium.verify.council import CouncilChecks
 from collegium.verify.event_log import EventLog
 from collegium.verify.facts import TaskFacts, applies_to_task
 from collegium.verify.registry import RegistryChecks
-from collegium.verify.rounds import RoundMessage
+from collegium.verify.rounds import MessageEvent
 from collegium.verify.seeds import report_seed_limits
 from collegium.verify.signed import SignatureChecks
 from collegium.verify.signers import PinnedSigners
@@ -23,8 +23,8 @@ from contracts.protocol import governance_actions
 from contracts.protocol.events import (
     ActionExecuted,
     Approved,
+    ContractEvent,
     Drawn,
-    Event,
     GroupEvent,
     PhaseChanged,
     PhaseEndedEarly,
@@ -105,7 +105,7 @@ class Replay:
         if self._treasury:
             self._treasury.check_solvency()
 
-    def _apply(self, event: Event, council: CouncilChecks) -> None:
+    def _apply(self, event: ContractEvent, council: CouncilChecks) -> None:
         match event:
             case ActionExecuted():
                 self._log.take()
@@ -126,7 +126,7 @@ class Replay:
                 self._require_task().expire()
             case _ if isinstance(event, GroupEvent):
                 self._registry.apply_group_message(event)
-            case _ if isinstance(event, RoundMessage):
+            case _ if isinstance(event, MessageEvent):
                 self._require_task().apply_message(event)
             case _ if isinstance(event, Booking):
                 self._require_treasury().apply(event)

@@ -35,8 +35,8 @@ from contracts.protocol.settlement import ProposalTally, Standing
 from contracts.protocol.terms import Terms
 from contracts.protocol.views import AttestationView, ProposalView, RoundView, SealView, VoteView
 
-RoundMessage = Proposed | Opened | Committed | Revealed | Attested
-_MESSAGES: Mapping[Phase, tuple[type[RoundMessage], str]] = {
+MessageEvent = Proposed | Opened | Committed | Revealed | Attested
+_MESSAGES: Mapping[Phase, tuple[type[MessageEvent], str]] = {
     Phase.TRAINING: (Proposed, "proposal"),
     Phase.OPENING: (Opened, "opening"),
     Phase.COMMITTING: (Committed, "commit"),
@@ -118,7 +118,7 @@ class RoundChecks:
 
     # Messages from nodes
 
-    def apply_message(self, event: RoundMessage, signer: str) -> None:
+    def apply_message(self, event: MessageEvent, signer: str) -> None:
         """Check one message that a node sent in this round, and add it to the recomputed state in ``view``.
 
         The message is a hash of a trained adapter or of a vote, the later disclosure of either, or a voter's

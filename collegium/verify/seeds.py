@@ -3,7 +3,7 @@
 from collegium.verify.comparison import Comparison, build_mismatch
 from collegium.verify.facts import TaskFacts
 from collegium.verify.verdict import Suspect
-from contracts.protocol.events import Drawn, Event, RoundRequested
+from contracts.protocol.events import ContractEvent, Drawn, RoundRequested
 
 _SEED_WINDOW_BLOCKS = 256
 """The EVM's ``blockhash`` covers only this many recent blocks."""
@@ -31,7 +31,7 @@ def report_seed_limits(facts: TaskFacts, compare: Comparison) -> None:
         )
 
 
-def expected_seed_block(facts: TaskFacts, request_block: int, event: Event | None) -> int:
+def expected_seed_block(facts: TaskFacts, request_block: int, event: ContractEvent | None) -> int:
     """Return the number of the block that must supply a round's random seed: the one after its request.
 
     Args:
@@ -46,7 +46,7 @@ def expected_seed_block(facts: TaskFacts, request_block: int, event: Event | Non
 
 
 def is_seed_missed(
-    facts: TaskFacts, seed_block: int, block: int, event: Event | None, *, is_late: bool
+    facts: TaskFacts, seed_block: int, block: int, event: ContractEvent | None, *, is_late: bool
 ) -> bool:
     """Return whether a round must abort because the random seed for selecting its nodes is unavailable.
 
@@ -67,7 +67,12 @@ def is_seed_missed(
 
 
 def expected_seed(
-    facts: TaskFacts, compare: Comparison, round_number: int, seed_block: int, block: int, event: Event | None
+    facts: TaskFacts,
+    compare: Comparison,
+    round_number: int,
+    seed_block: int,
+    block: int,
+    event: ContractEvent | None,
 ) -> str:
     """Return the seed that must have selected a round's nodes: normally the hash of ``seed_block``.
 

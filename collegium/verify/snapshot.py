@@ -10,7 +10,7 @@ from typing import Any, Literal
 from pydantic import BaseModel, ConfigDict, ValidationError
 
 from collegium.common.chain.client import Rpc
-from collegium.common.chain.endpoint import Request
+from collegium.common.chain.endpoint import RpcRequest
 from collegium.common.chain.errors import ChainError, ContractRevertError
 from collegium.common.chain.logs import Log, parse_position
 from collegium.common.chain.values import parse_array, parse_object
@@ -74,7 +74,7 @@ class _RecordingRpc(Rpc):
         self._record((method, parameters), result)
         return result
 
-    def batch(self, requests: Sequence[Request]) -> list[Any]:
+    def batch(self, requests: Sequence[RpcRequest]) -> list[Any]:
         try:
             results = self._live.batch(requests)
         except ContractRevertError:
@@ -84,7 +84,7 @@ class _RecordingRpc(Rpc):
             self._record(request, result)
         return results
 
-    def _record(self, request: Request, result: Any) -> None:
+    def _record(self, request: RpcRequest, result: Any) -> None:
         method, parameters = request
         if method == "eth_getLogs":
             logs, first = self.snapshot.logs, int(parse_object(parameters[0], "filter")["fromBlock"], 16)
@@ -114,11 +114,11 @@ class _RecordedRpc(Rpc):
             raise ContractRevertError("as recorded")
         raise ChainError(f"it lacks the result of {sanitize_excerpt(key)}")
 
-    def batch(self, requests: Sequence[Request]) -> list[Any]:
+    def batch(self, requests: Sequence[RpcRequest]) -> list[Any]:
         return [self.request(method, *parameters) for method, parameters in requests]
 
 
-def _build_key(request: Request) -> str:
+def _build_key(request: RpcRequest) -> str:
     return json.dumps(request, sort_keys=True)
 
 

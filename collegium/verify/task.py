@@ -10,7 +10,7 @@ from collegium.verify.comparison import Comparison, build_mismatch
 from collegium.verify.event_log import EventLog
 from collegium.verify.facts import TaskFacts, ViewCall
 from collegium.verify.registry import RegistryChecks
-from collegium.verify.rounds import RoundChecks, RoundMessage
+from collegium.verify.rounds import MessageEvent, RoundChecks
 from collegium.verify.seeds import expected_seed_block
 from collegium.verify.signed import SignatureChecks
 from contracts.protocol import settlement
@@ -133,7 +133,7 @@ class TaskChecks:
         )
         self.view = replace(view, rounds_requested=number)
 
-    def apply_message(self, event: RoundMessage) -> None:
+    def apply_message(self, event: MessageEvent) -> None:
         """Check a node's on-chain message, such as a proposal or vote, and apply it to the open round."""
         checks = self._require_open(event.round)
         checks.apply_message(event, self._registry.node(event.node).signer)

@@ -17,7 +17,7 @@ from contracts.errors import NonFiniteError
 SORTING_BLOCK = 1 << 13
 """Sixteen float32 rows of this length fit a core's cache."""
 
-Row = NDArray[np.float32]
+_Row = NDArray[np.float32]
 
 
 @cache
@@ -44,7 +44,7 @@ class Sorter:
         self._pairs = comparators(count)
         self._rows_NB = [np.empty(SORTING_BLOCK, dtype=np.float32) for _ in range(count + 1)]
 
-    def sort(self, rows_N: Sequence[FloatArray]) -> list[Row]:
+    def sort(self, rows_N: Sequence[FloatArray]) -> list[_Row]:
         """Sort N equally long vectors element-wise, as ``np.sort(rows_N, axis=0)`` does.
 
         The next call overwrites the returned arrays. The order of −0 and +0 is unspecified, so callers must

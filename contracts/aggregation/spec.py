@@ -19,7 +19,7 @@ _DEFAULT_RIDGE_MILLIONTHS = 50_000
 Weights = Literal["equal", "size"]
 """The weighting of contributions: equal, or by their networks' sizes; see ``weights``."""
 
-Space = Literal["factors", "updates"]
+AggregationSpace = Literal["factors", "updates"]
 """What is averaged and compared: the stored tensors, or the LoRA updates B · A."""
 
 COORDINATE_WISE_RULES = ("coordinate_median", "trimmed_mean")
@@ -29,7 +29,7 @@ Millionths = Annotated[int, Field(ge=1, le=1_000 * MILLION)]
 
 
 class _Rule(SpecModel):
-    space: Space = "factors"
+    space: AggregationSpace = "factors"
     ridge_millionths: Annotated[int, Field(ge=0, le=MILLION)] = _DEFAULT_RIDGE_MILLIONTHS
     """In the ``updates`` space, how strongly the refitted A is pulled towards the parent's; see ``refit``."""
 

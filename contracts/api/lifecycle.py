@@ -24,7 +24,7 @@ UnixSeconds = Annotated[StrictInteger, Field(ge=0, lt=1 << 36)]
 
 Decision = Literal["offered", "approved", "refused", "ready"]
 """The states that a hospital reports. `ready` is `approved` with nothing left to do."""
-TaskState = Literal[Decision, "in_round", "finished"]
+LifecycleState = Literal[Decision, "in_round", "finished"]
 Party = Literal["hospital", "network", "hub", "chain", "council"]
 WorkingPhase = Literal["training", "opening", "committing", "revealing", "attesting"]
 WaitCause = Literal[
@@ -305,7 +305,7 @@ class TaskPart(ResponseModel):
 
     name: str | None
     node: AddressText | None = None
-    state: TaskState
+    state: LifecycleState
     since_unix_s: int | None
     reason: str | None = None
     waits: tuple[Wait, ...] = ()
@@ -338,7 +338,7 @@ class TaskStatus(ResponseModel):
     name: str | None
     spec_digest: Digest
     is_feasibility: bool = False
-    state: TaskState
+    state: LifecycleState
     round: int | None
     delivered_unix_s: float | None = None
     waits: tuple[Wait, ...]
@@ -358,7 +358,7 @@ class TaskStatus(ResponseModel):
         return "\n  ".join([*lines, *map(format_wait, self.waits)])
 
 
-def derive_state(decision: Decision, *, is_in_round: bool, is_over: bool) -> TaskState:
+def derive_state(decision: Decision, *, is_in_round: bool, is_over: bool) -> LifecycleState:
     """Return a task's state at a party.
 
     Args:
@@ -378,7 +378,7 @@ def parse_absence_cause(code: str) -> AbsenceCause:
     return next((each for each in ABSENCE_CAUSES if each == code), "refused")
 
 
-def format_state(state: TaskState, round_number: int | None, own: Sequence[Wait] = ()) -> str:
+def format_state(state: LifecycleState, round_number: int | None, own: Sequence[Wait] = ()) -> str:
     """Return a state and a party's own waits for a terminal, such as "approved, has paused the work"."""
     text = f"in round {round_number}" if state == "in_round" and round_number else state
     return ", ".join([text, *(_CAUSES[each.cause] for each in own if each.cause != "decision")])

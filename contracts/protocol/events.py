@@ -444,9 +444,9 @@ RoundsEvent = (
     | RelaySkipped
 )
 TreasuryEvent = Funded | Deposited | Withdrawn | Fined | RoundBooked | Waived | Claimed | Refunded
-Event = CouncilEvent | RegistryEvent | TasksEvent | RoundsEvent | TreasuryEvent
+ContractEvent = CouncilEvent | RegistryEvent | TasksEvent | RoundsEvent | TreasuryEvent
 
-EVENTS: Mapping[abi.ContractName, tuple[type[Event], ...]] = {
+EVENTS: Mapping[abi.ContractName, tuple[type[ContractEvent], ...]] = {
     "Council": get_args(CouncilEvent),
     "Registry": get_args(RegistryEvent),
     "Tasks": get_args(TasksEvent),
@@ -471,7 +471,7 @@ class EventDecoder:
     """Decodes the logs of one deployment's contracts."""
 
     def __init__(self, deployment: Deployment) -> None:
-        self._events: dict[tuple[str, bytes], tuple[type[Event], Any]] = {}
+        self._events: dict[tuple[str, bytes], tuple[type[ContractEvent], Any]] = {}
         for contract, address in deployment.addresses.items():
             for kind in EVENTS.get(contract, ()):
                 entry = abi.load(contract).entries("event")[kind.__name__]
@@ -487,7 +487,7 @@ class EventDecoder:
             "0x" + topic.hex() for (_, topic), (kind, _) in self._events.items() if kind is not RelaySkipped
         ]
 
-    def decode(self, address: str, topics: Sequence[bytes], data: bytes) -> Event | None:
+    def decode(self, address: str, topics: Sequence[bytes], data: bytes) -> ContractEvent | None:
         """Decode a log into its event.
 
         Args:
@@ -511,7 +511,7 @@ class EventDecoder:
         try:
             in_topics, in_data = iter(decode(indexed, b"".join(topics[1:]))), iter(decode(plain, bytes(data)))
             values = tuple(next(in_topics if each["indexed"] else in_data) for each in entry["inputs"])
-            event: Event = from_abi_value(kind, values)
+            event: ContractEvent = from_abi_value(kind, values)
         except DECODING_ERRORS as error:
             raise InvalidLogError(f"malformed {kind.__name__} log: {sanitize_excerpt(str(error))}") from error
         return event

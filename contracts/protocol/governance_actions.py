@@ -18,7 +18,7 @@ from contracts.protocol import views
 from contracts.protocol.abi import ContractName
 from contracts.protocol.codec import DECODING_ERRORS, field_types, from_abi_value
 from contracts.protocol.deployment import Deployment
-from contracts.protocol.messages import Address, Domain, RoundNumber, TaskNumber, UnixSeconds
+from contracts.protocol.messages import Address, ChainSeconds, Domain, RoundNumber, TaskNumber
 from contracts.protocol.signatures import (
     StructMember,
     bind_members,
@@ -306,7 +306,7 @@ class GovernanceAction(_Frozen):
     target: Address
     call: Annotated[GovernanceCall, Field(discriminator="kind")]
     salt: Digest
-    expiry_unix_s: UnixSeconds
+    expiry_unix_s: ChainSeconds
 
     @classmethod
     def draft(

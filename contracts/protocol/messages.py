@@ -70,7 +70,7 @@ RoundNumber = Annotated[int, Field(ge=1, lt=1 << 32)]
 Context = Annotated[str, StringConstraints(pattern=r"^0x[0-9a-f]{32}$")]
 GroupNumber = Annotated[int, Field(ge=1, lt=1 << 64)]
 Nonce = Annotated[int, Field(ge=0, lt=1 << 256)]
-UnixSeconds = Annotated[int, Field(ge=0, lt=1 << 64)]
+ChainSeconds = Annotated[int, Field(ge=0, lt=1 << 64)]
 NetworkName = Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9][A-Za-z0-9 ._\-]{0,99}$")]
 FlowerKey = Annotated[
     str, StringConstraints(pattern=r"^ecdsa-sha2-nistp(256|384|521) [A-Za-z0-9+/]{40,400}={0,2}$")
@@ -145,7 +145,7 @@ class Approval(SignedMessage):
     terms_digest: Digest
     policy_digest: Digest
     nonce: Nonce
-    expiry_unix_s: UnixSeconds
+    expiry_unix_s: ChainSeconds
 
 
 class Revocation(SignedMessage):
@@ -155,7 +155,7 @@ class Revocation(SignedMessage):
 
     task: TaskNumber
     nonce: Nonce
-    expiry_unix_s: UnixSeconds
+    expiry_unix_s: ChainSeconds
 
 
 class Rotation(SignedMessage):
@@ -165,7 +165,7 @@ class Rotation(SignedMessage):
 
     signer: Address
     nonce: Nonce
-    expiry_unix_s: UnixSeconds
+    expiry_unix_s: ChainSeconds
 
 
 class GroupConsent(SignedMessage):
@@ -180,7 +180,7 @@ class GroupConsent(SignedMessage):
     member: Address
     signer: Address
     nonce: Nonce
-    expiry_unix_s: UnixSeconds
+    expiry_unix_s: ChainSeconds
 
 
 class PayeeChange(SignedMessage):
@@ -191,7 +191,7 @@ class PayeeChange(SignedMessage):
     group: GroupNumber
     payee: Address
     nonce: Nonce
-    expiry_unix_s: UnixSeconds
+    expiry_unix_s: ChainSeconds
 
 
 class OwnerChange(SignedMessage):
@@ -205,7 +205,7 @@ class OwnerChange(SignedMessage):
     group: GroupNumber
     owner: Address
     nonce: Nonce
-    expiry_unix_s: UnixSeconds
+    expiry_unix_s: ChainSeconds
 
 
 class _InRound(_Message):

@@ -12,7 +12,7 @@ from contracts.task.compatibility import Feature, find_conflict
 from contracts.task.privacy import DEFAULT_DELTA, DifferentialPrivacy
 from contracts.task.tags import Tags, get_tags
 
-Settings = Mapping[str, Any]
+DraftSettings = Mapping[str, Any]
 """The keys of a draft, as parsed TOML."""
 
 MAX_FREE_TEXT_RATE = 8e-5
@@ -38,7 +38,7 @@ _SCORE_NOISE = 20
 """With three hospitals, a score's standard deviation is 20 · noise multiplier / patients, in nats."""
 
 
-def get_setting(settings: Settings, path: str, default: Any = None) -> Any:
+def get_setting(settings: DraftSettings, path: str, default: Any = None) -> Any:
     """Return the value at a dotted path, such as ``training.epochs``, or else ``default``."""
     value: Any = settings
     for key in path.split("."):
@@ -48,7 +48,7 @@ def get_setting(settings: Settings, path: str, default: Any = None) -> Any:
     return value
 
 
-def merge_settings(base: Settings, changes: Settings) -> dict[str, Any]:
+def merge_settings(base: DraftSettings, changes: DraftSettings) -> dict[str, Any]:
     """Return ``base`` with ``changes`` applied, table by table. None removes a key."""
     merged = dict(base)
     for key, value in changes.items():
@@ -61,7 +61,7 @@ def merge_settings(base: Settings, changes: Settings) -> dict[str, Any]:
     return merged
 
 
-def recommend_settings(given: Settings, hospital_size: int) -> dict[str, Any]:
+def recommend_settings(given: DraftSettings, hospital_size: int) -> dict[str, Any]:
     """Return the settings that suit a draft's own choices, and hospitals with this many records."""
     is_language = _get_tags(given).generates_text
     method = "lora" if is_language else "full"
@@ -89,7 +89,7 @@ def recommend_settings(given: Settings, hospital_size: int) -> dict[str, Any]:
     return settings
 
 
-def recommend_budget(given: Settings, rounds: int) -> dict[str, Any]:
+def recommend_budget(given: DraftSettings, rounds: int) -> dict[str, Any]:
     """Return δ, and the numbers of steps and jobs that a private task's noise must cover."""
     return {
         "delta": DEFAULT_DELTA,
@@ -106,7 +106,7 @@ def estimate_score_margin(privacy: DifferentialPrivacy, hospital_size: int) -> f
     return 2 * _SCORE_NOISE * privacy.vote_noise_multiplier / hospital_size
 
 
-def limit_learning_rate(given: Settings, rate: float) -> float:
+def limit_learning_rate(given: DraftSettings, rate: float) -> float:
     """Lower a learning rate if LoRA would learn free text with it, without differential privacy."""
     memorizes = (
         _get_tags(given).learns_free_text
@@ -116,7 +116,7 @@ def limit_learning_rate(given: Settings, rate: float) -> float:
     return min(rate, MAX_FREE_TEXT_RATE) if memorizes else rate
 
 
-def fit_inner_rounds(given: Settings, inner_rounds: int) -> int:
+def fit_inner_rounds(given: DraftSettings, inner_rounds: int) -> int:
     """Lower a number of inner rounds if the given training settings leave no room for them."""
     if get_setting(given, "training.gradient_averaging"):
         return 1
@@ -124,7 +124,7 @@ def fit_inner_rounds(given: Settings, inner_rounds: int) -> int:
     return _clip(_get_number(given, "training.steps", inner_rounds * min_steps) // min_steps, 1, inner_rounds)
 
 
-def can_average_updates(given: Settings) -> bool:
+def can_average_updates(given: DraftSettings) -> bool:
     """Return whether a task can aggregate LoRA's weight updates instead of its factors (ADR 0043)."""
     features = {
         Feature.UPDATE_SPACE: True,
@@ -137,7 +137,7 @@ def can_average_updates(given: Settings) -> bool:
     return find_conflict(features) is None
 
 
-def _recommend_for_language_model(given: Settings, records: int) -> Settings:
+def _recommend_for_language_model(given: DraftSettings, records: int) -> DraftSettings:
     # With little data, smaller batches leave room for more inner rounds, which lower the loss. Below 10, an
     # update would mix so few examples that hospitals are warned about the task.
     batch_size, tags = _clip(records // 100, 10, 16), _get_tags(given)
@@ -174,7 +174,7 @@ def _recommend_for_language_model(given: Settings, records: int) -> Settings:
     }
 
 
-def _recommend_for_module(given: Settings, records: int) -> Settings:
+def _recommend_for_module(given: DraftSettings, records: int) -> DraftSettings:
     batches = max(1, records / _get_number(given, "training.batch_size", records))
     steps = math.ceil(_get_number(given, "training.epochs", 1) * batches)
     return {
@@ -187,7 +187,7 @@ def _recommend_for_module(given: Settings, records: int) -> Settings:
     }
 
 
-def _recommend_tolerance(given: Settings, records: int) -> float:
+def _recommend_tolerance(given: DraftSettings, records: int) -> float:
     """Allow for an honest classifier's drift from other networks' patients, which grows with every step."""
     batches = records / _get_number(given, "training.batch_size", records)
     steps = min(
@@ -202,7 +202,7 @@ def _recommend_tolerance(given: Settings, records: int) -> float:
     return min(float(f"{nats:.2g}"), MAX_DRAFTED_TOLERANCE_NATS * step)
 
 
-def _recommend_for_privacy(given: Settings, units: int, min_steps: int) -> Settings:
+def _recommend_for_privacy(given: DraftSettings, units: int, min_steps: int) -> DraftSettings:
     """Replace the settings that differential privacy cannot cover."""
     rate = _get_number(given, "privacy.sample_rate", min(_SAMPLE_RATE, _MAX_BATCH_SIZE / units))
     return {
@@ -224,7 +224,7 @@ def _recommend_for_privacy(given: Settings, units: int, min_steps: int) -> Setti
     }
 
 
-def _recommend_for_private_scratch(given: Settings) -> Settings:
+def _recommend_for_private_scratch(given: DraftSettings) -> DraftSettings:
     """Keep a new risk model calibrated, and limit the harm of a proposal that noisy votes let through."""
     median = {"rule": "geometric_median", "iterations": 8, "smoothing": 1e-6, "clip_to_median": True}
     is_median = get_setting(given, "aggregation.rule", median["rule"]) == median["rule"]
@@ -235,11 +235,11 @@ def _recommend_for_private_scratch(given: Settings) -> Settings:
     }
 
 
-def _get_tags(given: Settings) -> Tags:
+def _get_tags(given: DraftSettings) -> Tags:
     return get_tags(str(get_setting(given, "data.kind")))
 
 
-def _get_number(given: Settings, path: str, default: float) -> float:
+def _get_number(given: DraftSettings, path: str, default: float) -> float:
     """Return a positive setting. Any other value is left for the spec's validation to report."""
     value: float = get_setting(given, path)
     return value if type(value) in (int, float) and 1e-9 < value < 1e9 else default

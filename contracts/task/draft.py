@@ -24,7 +24,7 @@ from contracts.protocol.terms import (
 from contracts.sanitize import describe_validation_error
 from contracts.task.base_model import Source, parse_source
 from contracts.task.defaults import (
-    Settings,
+    DraftSettings,
     estimate_score_margin,
     get_setting,
     merge_settings,
@@ -132,7 +132,7 @@ class Draft(BaseModel):
         """A copy of the keys that the draft states."""
         return self.model_dump(exclude_defaults=True)
 
-    def update(self, changes: Settings) -> Self:
+    def update(self, changes: DraftSettings) -> Self:
         """Return a copy with some keys changed, table by table. None removes a key, or turns it off."""
         settings = merge_settings(self.settings, _abbreviate(changes))
         for path in _OPTIONAL_KEYS:
@@ -210,11 +210,11 @@ class Draft(BaseModel):
         notice = [] if settings.get("privacy") else [f"# {WAIVER_NOTICE}"]
         return "\n".join([_HEADER, *notice, *_format_table(ordered, "")]) + "\n"
 
-    def _recommend(self) -> Settings:
+    def _recommend(self) -> DraftSettings:
         return recommend_settings(self.settings, self.hospital_size) if self.hospital_size else {}
 
 
-def _abbreviate(settings: Settings) -> dict[str, Any]:
+def _abbreviate(settings: DraftSettings) -> dict[str, Any]:
     """Return a copy in which the keys of a spec or its terms have their draft's form."""
     try:
         draft: dict[str, Any] = json.loads(json.dumps(dict(settings)))
@@ -241,13 +241,13 @@ def _abbreviate(settings: Settings) -> dict[str, Any]:
     return draft
 
 
-def _list_noise_keys(spec: Settings) -> set[str]:
+def _list_noise_keys(spec: DraftSettings) -> set[str]:
     keys = {"noise_multiplier", "vote_noise_multiplier", "statistics_noise_multiplier"}
     has_mix = get_setting(spec, "data.labels") and get_setting(spec, "data.stratum_weights") != "examples"
     return keys | {"label_noise_multiplier"} if has_mix else keys
 
 
-def _fill(settings: dict[str, Any], defaults: Settings) -> None:
+def _fill(settings: dict[str, Any], defaults: DraftSettings) -> None:
     for key, default in defaults.items():
         if key not in settings:
             settings[key] = deepcopy(default)
@@ -268,13 +268,13 @@ def _take(settings: dict[str, Any], path: str) -> Any:
     return table.pop(key, None) if isinstance(table, dict) else None
 
 
-def _list_paths(settings: Settings, prefix: str = "") -> Iterator[str]:
+def _list_paths(settings: DraftSettings, prefix: str = "") -> Iterator[str]:
     for key, value in settings.items():
         is_table = value and isinstance(value, Mapping)
         yield from _list_paths(value, f"{prefix}{key}.") if is_table else [prefix + key]
 
 
-def _format_table(table: Settings, prefix: str) -> Iterator[str]:
+def _format_table(table: DraftSettings, prefix: str) -> Iterator[str]:
     def is_section(key: str, value: object) -> bool:
         is_inline = prefix + key in _INLINE_TABLES or prefix in ("data.dictionary.", "data.subgroups.")
         return isinstance(value, dict) and prefix.count(".") < 3 and not is_inline

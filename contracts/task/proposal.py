@@ -78,7 +78,7 @@ class ProposalFormat(NamedTuple):
         file.check_digest()
 
 
-FileFormat = Manifest | ProposalFormat
+TensorFormat = Manifest | ProposalFormat
 """Gives a file's exact size (``file_bytes``), and validates a streamed file (``check_file``)."""
 
 

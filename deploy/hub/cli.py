@@ -28,7 +28,7 @@ from deploy.hub.units import TARGET
 from orchestrator.cli.inputs import read_deployment_file
 from orchestrator.cli.projection import check_projection
 from orchestrator.cli.server import (
-    ConfigOption,
+    HubConfigOption,
     load_hub_settings,
     require_schema,
     serve_api,
@@ -105,7 +105,7 @@ def init(
         bool, typer.Option("--wait-for-gas", help="Wait up to an hour for the relayer to be funded.")
     ] = False,
     start: Annotated[bool, typer.Option("--start", help="Then enable and start the systemd units.")] = False,
-    _config: ConfigOption = None,
+    _config: HubConfigOption = None,
 ) -> CommandResult:
     """Set up a hub: settings, keys, certificates, database, tokens and contracts. Safe to run again."""
     from collegium.common.system.setup import require_systemd
@@ -159,7 +159,7 @@ def init(
 
 
 @app.result_command("status")
-def status(_config: ConfigOption = None) -> CommandResult:
+def status(_config: HubConfigOption = None) -> CommandResult:
     """Show which of the hub's processes run, whether it follows the chain, and its tasks."""
     from deploy.hub.status import report_status
 
@@ -167,7 +167,9 @@ def status(_config: ConfigOption = None) -> CommandResult:
 
 
 @app.command()
-def doctor(notify: NotifyOption = False, as_json: JsonOption = False, _config: ConfigOption = None) -> None:
+def doctor(
+    notify: NotifyOption = False, as_json: JsonOption = False, _config: HubConfigOption = None
+) -> None:
     """Check the hub's setup and say how to fix any problem. Exits with 1 if a check fails."""
     from collegium.common.system.checks import failed
     from deploy.hub.doctor import run_checks
@@ -187,7 +189,7 @@ def start(
     only: Annotated[
         Component | None, typer.Option(help="Run only this component, as systemd and containers do.")
     ] = None,
-    _config: ConfigOption = None,
+    _config: HubConfigOption = None,
 ) -> None:
     """Run the hub's components in the foreground, restarting any that exits."""
     from deploy.hub.ports import is_port_in_use

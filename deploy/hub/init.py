@@ -40,7 +40,7 @@ def initialise(
     plan: DeploymentPlan | None,
     existing: Deployment | None,
     gas_timeout_s: float = 0,
-) -> steps.Progress:
+) -> steps.StatusLines:
     """Set up a hub: users, hub.toml, keys, certificates, service files, database, tokens and contracts.
 
     Creates only what is missing, so it is safe to repeat. Validates the options before writing anything, and

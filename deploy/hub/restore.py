@@ -69,7 +69,7 @@ from orchestrator.settings import Settings, build_settings
 from orchestrator.worker.indexer import Indexer
 
 
-def restore(config: Path, backup: BackupReader, *, may_replace: bool) -> steps.Progress:
+def restore(config: Path, backup: BackupReader, *, may_replace: bool) -> steps.StatusLines:
     """Replace a stopped hub's database with a backup, restore artifacts and keys, and index the chain.
 
     Revokes all API tokens, sessions, passkeys and open invites, and writes new admin and auditor
@@ -183,7 +183,7 @@ def _require_compatible(settings: Settings, backup: BackupReader) -> Deployment:
     return deployment
 
 
-def _load_artifacts(settings: Settings, backup: BackupReader) -> steps.Progress:
+def _load_artifacts(settings: Settings, backup: BackupReader) -> steps.StatusLines:
     """Copy the backup's artifacts into the store, keeping any that are already there."""
     digests = TypeAdapter(list[Digest]).validate_python(backup.list_data(ARTIFACTS_PREFIX))
     with acting_as(find_service_user(settings)):

@@ -42,11 +42,11 @@ from orchestrator.migrations.migrate import migrate
 from orchestrator.migrations.revision import read_revision
 from orchestrator.settings import Settings
 
-Progress = Iterator[str]
+StatusLines = Iterator[str]
 """Yields a description of each thing that a step creates, as soon as it exists."""
 
 
-def write_settings(config: Path, text: bytes, settings: Settings) -> Progress:
+def write_settings(config: Path, text: bytes, settings: Settings) -> StatusLines:
     """Create the hub's missing system users, write hub.toml unless it exists, and yield what was created.
 
     The file may contain passwords, so only its owner and the hub's system user can read it.
@@ -67,7 +67,7 @@ def write_settings(config: Path, text: bytes, settings: Settings) -> Progress:
         yield f"the settings: {config}"
 
 
-def ensure_keys(settings: Settings) -> Progress:
+def ensure_keys(settings: Settings) -> StatusLines:
     """Create the missing folders and relayer key, and yield a description of a new key."""
     make_folders(settings)
     with acting_as(find_service_user(settings)):
@@ -84,7 +84,7 @@ def has_own_ca(settings: Settings, config: Path) -> bool:
     )
 
 
-def ensure_certificates(settings: Settings, config: Path) -> Progress:
+def ensure_certificates(settings: Settings, config: Path) -> StatusLines:
     """Create or renew the hub's TLS certificates, and yield a description of each one written.
 
     Covers the Flower SuperLink's self-signed certificate and, unless the operator supplies one, the hub's
@@ -112,7 +112,7 @@ def public_host(settings: Settings) -> str:
     return url.hostname
 
 
-def ensure_service_files(settings: Settings, config: Path, *, overwrite: bool = False) -> Progress:
+def ensure_service_files(settings: Settings, config: Path, *, overwrite: bool = False) -> StatusLines:
     """Write the missing configuration files of nginx, Flower and systemd, and yield a description of each.
 
     Args:
@@ -152,7 +152,7 @@ def migrate_database(settings: Settings) -> str:
         return migrate(settings.database_url, entry)
 
 
-def ensure_schema(settings: Settings) -> Progress:
+def ensure_schema(settings: Settings) -> StatusLines:
     """Create the hub's tables if the database is empty, and yield a description if it did.
 
     An outdated schema raises an error: only ``collegium hub upgrade`` migrates, because it makes a backup
@@ -164,7 +164,7 @@ def ensure_schema(settings: Settings) -> Progress:
         require_schema(settings)
 
 
-def ensure_tokens(settings: Settings) -> Progress:
+def ensure_tokens(settings: Settings) -> StatusLines:
     """Issue admin, auditor and coordinator API tokens whose files are missing, and yield a line for each.
 
     The admin or auditor token that was in a missing file is revoked. An existing coordinator token is renewed
@@ -201,7 +201,7 @@ def deployment_plan_file(config: Path) -> Path:
 
 def ensure_contracts(
     settings: Settings, config: Path, existing: Deployment | None, gas_timeout_s: float
-) -> Progress:
+) -> StatusLines:
     """Write the file of contract addresses unless it exists, and yield a description if it was written.
 
     The code of ``existing`` contracts is first verified on chain. Without them, new contracts are deployed at

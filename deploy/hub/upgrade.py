@@ -17,7 +17,7 @@ from orchestrator.migrations.revision import revisions
 from orchestrator.settings import Settings
 
 
-def upgrade(settings: Settings, config: Path, request: BackupRequest | None) -> steps.Progress:
+def upgrade(settings: Settings, config: Path, request: BackupRequest | None) -> steps.StatusLines:
     """Back up and migrate the database, renew certificates, and regenerate the service files.
 
     Args:

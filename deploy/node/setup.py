@@ -41,13 +41,13 @@ from tier_global.node.settings import open_settings, settings_as_owner
 from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_local.common.network import Network
 from tier_local.nvflare.provisioning import provision
-from tier_local.nvflare.provisioning.kit import Kit, Role
+from tier_local.nvflare.provisioning.kit import Kit, KitRole
 from tier_local.nvflare.provisioning.members import find_members_folder
 
 ENROLMENT_FILE = "enrolment.json"
 KEY_FILE = "node.key"
 FEDERATION = Path("federation")
-CA_FOLDER, SERVER_KIT, ADMIN_KIT = (FEDERATION / name for name in ("ca", Role.SERVER, Role.ADMIN))
+CA_FOLDER, SERVER_KIT, ADMIN_KIT = (FEDERATION / name for name in ("ca", KitRole.SERVER, KitRole.ADMIN))
 _HEAD = """\
 # Settings of this network's node; check them with `collegium node doctor`. Paths are relative to this file.
 # Restart the node after a change. Changes to allowed_bundles, key_file, api and [network] apply immediately.

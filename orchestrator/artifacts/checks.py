@@ -7,7 +7,7 @@ from collegium.common.web.errors import NotFoundError, UnprocessableError
 from contracts.protocol.terms import Terms
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.plugin import MAX_PLUGIN_BYTES, PluginWheel
-from contracts.task.proposal import FileFormat
+from contracts.task.proposal import TensorFormat
 from orchestrator.artifacts.ports import ArtifactStore
 
 
@@ -72,7 +72,7 @@ def load_spec(artifacts: ArtifactStore, spec_digest: str) -> TaskSpec:
     return spec
 
 
-def check_stored_adapter(artifacts: ArtifactStore, file_format: FileFormat, digest: str) -> None:
+def check_stored_adapter(artifacts: ArtifactStore, file_format: TensorFormat, digest: str) -> None:
     """Check that a stored adapter or proposal is well-formed, without decoding it.
 
     Args:

@@ -14,7 +14,7 @@ from orchestrator.artifacts.downloads import Downloads
 from orchestrator.artifacts.ranges import content_length, parse_content_range, parse_range
 from orchestrator.artifacts.service import ArtifactService
 from orchestrator.artifacts.uploads import Uploads
-from orchestrator.web.authorization import Caller, StreamingRoute
+from orchestrator.web.authorization import CurrentPrincipal, StreamingRoute
 from orchestrator.web.closing_stream import ClosingStream
 from orchestrator.web.services import ServicesDep
 
@@ -54,7 +54,7 @@ async def put_artifact(
     request: Request,
     response: Response,
     services: ServicesDep,
-    principal: Caller,
+    principal: CurrentPrincipal,
     _: ContentRangeHeader = None,
 ) -> ArtifactResponse:
     """Upload an artifact. Returns 201 if it is new, and 200 if it was already stored.
@@ -79,7 +79,7 @@ async def put_artifact(
 
 
 @router.head("/{digest}", response_class=ClosingStream, responses={**_BYTES, 410: {}})
-def get_artifact_size(digest: DigestInPath, services: ServicesDep, principal: Caller) -> Response:
+def get_artifact_size(digest: DigestInPath, services: ServicesDep, principal: CurrentPrincipal) -> Response:
     """Get an artifact's size. The permissions are the same as for downloading it."""
     size_bytes = services[ArtifactService].size_bytes(digest, principal)
     return Response(headers=_headers(digest, size_bytes), media_type=_MEDIA_TYPE)
@@ -100,7 +100,7 @@ def get_artifact(
     digest: DigestInPath,
     request: Request,
     services: ServicesDep,
-    principal: Caller,
+    principal: CurrentPrincipal,
     _: RangeHeader = None,
     __: IfRangeHeader = None,
 ) -> Response:

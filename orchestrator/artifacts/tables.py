@@ -3,7 +3,7 @@
 from sqlalchemy import JSON
 from sqlalchemy.orm import Mapped, mapped_column
 
-from collegium.common.database.base import Address, DataclassTable
+from collegium.common.database.base import AddressColumn, DataclassTable
 
 
 class UploadGrant(DataclassTable):
@@ -13,7 +13,7 @@ class UploadGrant(DataclassTable):
     is_state = False
 
     task: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
-    node: Mapped[str] = mapped_column(Address, primary_key=True)
+    node: Mapped[str] = mapped_column(AddressColumn, primary_key=True)
     round: Mapped[int]
     token: Mapped[int] = mapped_column(index=True)
     max_bytes: Mapped[int]

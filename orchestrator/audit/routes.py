@@ -23,15 +23,15 @@ Text = Annotated[
     Annotated[str, NoNullBytes] | None,
     Query(min_length=1, max_length=200, description="exact match"),
 ]
-Task = Annotated[int | None, Query(ge=1, lt=1 << 53, description="only rows about this task")]
-Node = Annotated[Address | None, Query(description="only rows about this node")]
+_TaskFilter = Annotated[int | None, Query(ge=1, lt=1 << 53, description="only rows about this task")]
+_NodeFilter = Annotated[Address | None, Query(description="only rows about this node")]
 Time = Annotated[int | None, Query(ge=0, lt=1 << 53, description="Unix seconds; until is exclusive")]
 SearchText = Annotated[
     Annotated[str, NoNullBytes] | None,
     Query(min_length=1, max_length=200, description="in principal, operation or reason; or a correlation id"),
 ]
 Order = Annotated[Literal["oldest", "newest"], Query(description="which rows come first")]
-Outcome = Annotated[Literal["done", "refused"] | None, Query(description="filter by outcome")]
+_OutcomeFilter = Annotated[Literal["done", "refused"] | None, Query(description="filter by outcome")]
 
 
 @router.get("")
@@ -40,9 +40,9 @@ def list_audit_rows(
     paging: PagingDep,
     principal: Text = None,
     operation: Text = None,
-    outcome: Outcome = None,
-    task: Task = None,
-    node: Node = None,
+    outcome: _OutcomeFilter = None,
+    task: _TaskFilter = None,
+    node: _NodeFilter = None,
     role: Text = None,
     since: Time = None,
     until: Time = None,

@@ -15,7 +15,7 @@ from collegium.common.chain.errors import ContractRevertError as ContractRevertE
 from collegium.common.chain.transactions import DEFAULT_MAX_FEE_WEI, FeeEstimate, Fees, SignedTransaction
 from contracts.digests import Digest
 from contracts.protocol.abi import ContractName
-from contracts.protocol.events import Event
+from contracts.protocol.events import ContractEvent
 from contracts.protocol.governance_actions import GovernanceActionFile
 from contracts.protocol.messages import (
     Approval,
@@ -45,7 +45,7 @@ class Block:
 class IndexedEvent:
     """An event and its position on the chain; unique by (transaction_hash, block_hash, log_index)."""
 
-    event: Event
+    event: ContractEvent
     block_number: int
     block_hash: str
     transaction_hash: str

@@ -18,8 +18,8 @@ from contracts.api.identity import TicketResponse
 from contracts.protocol.invite import Invite
 from orchestrator.cli.client import Hub, TokenFileOption, UrlOption, load_local_settings, open_hub
 from orchestrator.cli.inputs import read_deployment_file, read_file, translate_file_errors, write_secret
-from orchestrator.cli.server import ConfigOption, as_hub_user, load_hub_settings
-from orchestrator.cli.waiting import Wait, action_result
+from orchestrator.cli.server import HubConfigOption, as_hub_user, load_hub_settings
+from orchestrator.cli.waiting import WaitSecondsOption, action_result
 
 app = CommandGroup(help="Invite and approve networks, and give people access to the hub.")
 
@@ -70,7 +70,7 @@ def approve_enrolment(
         list[str] | None,
         typer.Option(help="The 30-digit check number, which the network tells you out of band. One per ID."),
     ] = None,
-    wait_s: Wait = None,
+    wait_s: WaitSecondsOption = None,
 ) -> CommandResult:
     """Approve enrolments, and draft the governance actions that admit their nodes."""
     if check_number and len(check_number) != len(numbers):
@@ -143,7 +143,7 @@ def dashboard_link(
     new_admin: Annotated[
         bool, typer.Option("--new-admin", help="Create that user as an admin first.")
     ] = False,
-    _config: ConfigOption = None,
+    _config: HubConfigOption = None,
 ) -> CommandResult:
     """Create a dashboard sign-in link. It works once and expires after 15 minutes."""
     settings = load_local_settings() if url is None else None

@@ -14,7 +14,7 @@ from contracts.audit.integrity import AnchoredEpoch, check_log, recorded_gaps
 from contracts.audit.log import AuditRow, InvalidAuditRowError, read_rows
 from orchestrator.cli.client import TokenFileOption, UrlOption, load_local_settings, open_hub
 from orchestrator.cli.inputs import parse_address, read_deployment_file, translate_file_errors
-from orchestrator.cli.server import ConfigOption, as_hub_user, load_hub_settings
+from orchestrator.cli.server import HubConfigOption, as_hub_user, load_hub_settings
 
 app = CommandGroup()
 
@@ -43,7 +43,7 @@ def verify(
     accept_gap: Annotated[
         list[str] | None, typer.Option(help="Rows FIRST-LAST that you know a restore lost. Repeatable.")
     ] = None,
-    _config: ConfigOption = None,
+    _config: HubConfigOption = None,
 ) -> CommandResult:
     """Verify the log's hash chain and its on-chain Merkle roots, and report every altered row.
 

@@ -10,7 +10,7 @@ from collegium.cli.profile import read_selected_hub
 from collegium.common.cli.output import bad_input
 from collegium.common.system.privileges import acting_as
 from collegium.common.system.text_file import read_text
-from orchestrator.cli.server import ConfigOption, load_hub_settings
+from orchestrator.cli.server import HubConfigOption, load_hub_settings
 from orchestrator.common.settings_file import settings_file
 
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ def load_local_settings() -> "Settings | None":
 
 
 def open_hub(
-    url: UrlOption = None, token_file: TokenFileOption = None, _config: ConfigOption = None
+    url: UrlOption = None, token_file: TokenFileOption = None, _config: HubConfigOption = None
 ) -> "Client":
     """Create an API client for the given hub, the profile's hub, or the hub on this machine.
 

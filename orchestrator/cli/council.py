@@ -49,8 +49,8 @@ from orchestrator.cli.inputs import (
     read_json_object,
     translate_file_errors,
 )
-from orchestrator.cli.server import ConfigOption
-from orchestrator.cli.waiting import Wait, action_line, action_result
+from orchestrator.cli.server import HubConfigOption
+from orchestrator.cli.waiting import WaitSecondsOption, action_line, action_result
 
 if TYPE_CHECKING:
     from contracts.task import TaskSpec
@@ -75,7 +75,7 @@ OutOption = Annotated[Path, typer.Option(help="The file to write.")]
 
 
 def _defer_hub(
-    url: UrlOption = None, token_file: TokenFileOption = None, _config: ConfigOption = None
+    url: UrlOption = None, token_file: TokenFileOption = None, _config: HubConfigOption = None
 ) -> Callable[[], Client]:
     return cache(partial(open_hub, url, token_file, _config))
 
@@ -198,7 +198,7 @@ def sign(
     signature: Annotated[str | None, typer.Option(help="The wallet's signature of the typed data.")] = None,
     yes: Annotated[bool, typer.Option("--yes", help="Sign without asking for confirmation.")] = False,
     spec: SpecOption = None,
-    wait_s: Wait = None,
+    wait_s: WaitSecondsOption = None,
 ) -> CommandResult:
     """Show actions, ask for confirmation, and sign them once you have confirmed them all.
 
@@ -235,7 +235,7 @@ def submit(
         Path | None,
         typer.Option(envvar="COLLEGIUM_DEPLOYMENT_FILE", help="To bypass the hub: your deployment file."),
     ] = None,
-    wait_s: Wait = None,
+    wait_s: WaitSecondsOption = None,
 ) -> CommandResult:
     """Submit an action's signatures to the hub, which sends it to the chain once it has enough.
 

@@ -46,7 +46,7 @@ def trust_ca_file(settings: "Settings") -> "Settings":
 
 
 _CONFIG_HELP = "The hub's settings file. Default: COLLEGIUM_CONFIG, then /etc/collegium/hub.toml."
-ConfigOption = Annotated[Path | None, typer.Option("--config", callback=use_config, help=_CONFIG_HELP)]
+HubConfigOption = Annotated[Path | None, typer.Option("--config", callback=use_config, help=_CONFIG_HELP)]
 
 
 def serve_api() -> None:
@@ -135,7 +135,7 @@ def audit_local_operation(settings: "Settings", operation: str) -> None:
 Result = TypeVar("Result")
 
 
-def load_hub_settings(_config: ConfigOption = None) -> "Settings":
+def load_hub_settings(_config: HubConfigOption = None) -> "Settings":
     """Load the hub's settings and trust their CA file; raise `CommandError` if they are invalid."""
     from orchestrator.settings import load_settings
 

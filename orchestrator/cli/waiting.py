@@ -22,7 +22,7 @@ def _wait_s(wait: WaitOption = False, timeout_s: TimeoutOption = 600.0) -> float
     return timeout_s if wait else None
 
 
-Wait = Annotated[float | None, _wait_s]
+WaitSecondsOption = Annotated[float | None, _wait_s]
 
 
 def timeout_error(what: str, timeout_s: float) -> CommandError:

@@ -37,7 +37,7 @@ from orchestrator.web.services import Services, ServicesDep
 
 Model = TypeVar("Model", bound=BaseModel)
 Route = TypeVar("Route", bound=Callable[..., Any])
-Outcome = Response | str | GovernanceActionResponse | EnrolmentDecisionResponse
+FormOutcome = Response | str | GovernanceActionResponse | EnrolmentDecisionResponse
 """Where a form leads: a response, a path, or the governance action that it drafted."""
 
 
@@ -95,7 +95,7 @@ class PageContext:
             {name: text for name, text in sent.items() if text} | values, strict=False
         )
 
-    def handle_form(self, template: str, perform: Callable[[], Outcome], /, **values: object) -> Response:
+    def handle_form(self, template: str, perform: Callable[[], FormOutcome], /, **values: object) -> Response:
         """Render a form on GET, and process it on POST.
 
         If the submission fails with an expected error, the form is rendered again with the error and
@@ -132,12 +132,12 @@ class PageContext:
         Args:
             kind: Selects the messages `confirm-KIND`, `summary-confirm-KIND` and `confirm-KIND-submit`.
             back: Path to return to, after cancelling or by default after the action.
-            perform: Runs the action. An `Outcome` that it returns replaces `back`.
+            perform: Runs the action. A `FormOutcome` that it returns replaces `back`.
             **values: Variables of those messages.
         """
 
-        def run() -> Outcome:
-            return done if isinstance(done := perform(), Outcome) else back
+        def run() -> FormOutcome:
+            return done if isinstance(done := perform(), FormOutcome) else back
 
         return self.handle_form("confirm", run, kind=kind, back=back, values=values)
 

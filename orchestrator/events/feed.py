@@ -36,7 +36,7 @@ MAX_SUBSCRIBERS = 4000
 MAX_PER_PRINCIPAL: dict[Role, int] = {"admin": 1500, "coordinator": 1500, "operator": 50, "auditor": 50}
 """Maximum number of open streams per account."""
 
-Batch = tuple[StreamEvent, ...]
+EventBatch = tuple[StreamEvent, ...]
 
 logger = logging.getLogger(__name__)
 
@@ -89,7 +89,7 @@ class EventFeed:
         if self.subscribers >= self.max_subscribers:
             raise UnavailableError("the hub has too many open event streams; try again later")
 
-    async def follow(self, after_id: int, principal: Principal) -> AsyncGenerator[Batch]:
+    async def follow(self, after_id: int, principal: Principal) -> AsyncGenerator[EventBatch]:
         """Yield the events after an id that the principal may see, until its credential is no longer valid.
 
         The first batch is empty and comes at once: the stream has then been counted against the limits.
@@ -137,14 +137,14 @@ class EventFeed:
                 self._poller.cancel()
                 self._poller = None
 
-    async def _after(self, last_id: int, principal: Principal) -> Batch:
+    async def _after(self, last_id: int, principal: Principal) -> EventBatch:
         if self._polled_id is not None and last_id >= self._polled_id:
             return ()
         if self._newest and self._newest[0].id <= last_id + 1:
             return tuple(event for event in self._newest if event.id > last_id)[:BATCH]
         await asyncio.sleep(min(_HEARTBEAT_S, self._replay_limiter.take(principal.account, _HEARTBEAT_S)))
 
-        def read() -> tuple[Batch, bool]:
+        def read() -> tuple[EventBatch, bool]:
             return self.events_after(last_id, BATCH), bool(self.filter_valid([principal]))
 
         slot = self._reading.slot(principal.account, 1)

@@ -13,7 +13,7 @@ from orchestrator.events.feed import EventFeed
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import StreamEvent
 from orchestrator.web.access.principal import Principal
-from orchestrator.web.authorization import AuthenticatedRoute, Caller
+from orchestrator.web.authorization import AuthenticatedRoute, CurrentPrincipal
 from orchestrator.web.closing_stream import ClosingStream
 from orchestrator.web.services import Services, ServicesDep
 
@@ -57,7 +57,10 @@ LastEventId = Annotated[
     responses={200: {"content": {_MEDIA_TYPE: {"schema": _ONE_EVENT, "example": _EXAMPLE}}}},
 )
 async def follow_events(
-    services: ServicesDep, caller: Caller, after: EventNumber = None, last_event_id: LastEventId = None
+    services: ServicesDep,
+    caller: CurrentPrincipal,
+    after: EventNumber = None,
+    last_event_id: LastEventId = None,
 ) -> ClosingStream:
     """Stream events as server-sent events.
 
@@ -75,7 +78,7 @@ async def follow_events(
 @router.get("/newest")
 def list_events(
     services: ServicesDep,
-    caller: Caller,
+    caller: CurrentPrincipal,
     task: Annotated[int | None, Query(ge=1, lt=1 << 63, description="only events of this task")] = None,
     number: Annotated[int | None, Query(alias="round", ge=1, lt=1 << 32, description="and round")] = None,
 ) -> ListPage[EventResponse]:

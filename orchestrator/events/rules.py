@@ -48,7 +48,7 @@ def is_visible(event: Announcement, reader: Principal) -> bool:
     return event.kind.startswith(PUBLIC_PREFIXES) if event.node is None else event.node == reader.node
 
 
-_EVENT_KINDS: dict[type[events.Event], tuple[str, ...]] = {
+_EVENT_KINDS: dict[type[events.ContractEvent], tuple[str, ...]] = {
     events.ActionExecuted: ("action.executed",),
     events.CouncilChanged: ("council.changed", "threshold"),
     events.HelperNamed: ("council.helper_named", "helper"),
@@ -90,7 +90,7 @@ _EVENT_KINDS: dict[type[events.Event], tuple[str, ...]] = {
 """For each chain event: the hub's event kind, then the fields to copy."""
 
 
-def translate_chain_event(event: events.Event) -> Iterator[Announcement]:
+def translate_chain_event(event: events.ContractEvent) -> Iterator[Announcement]:
     """Convert one contract event into the events of the hub's stream.
 
     Usually yields one. A round's settlement also yields one per fault, and a skipped relay call yields none.

@@ -5,7 +5,7 @@ from typing import Any
 from sqlalchemy import Index, String
 from sqlalchemy.orm import Mapped, mapped_column
 
-from collegium.common.database.base import Address, Base, RowNumber
+from collegium.common.database.base import AddressColumn, Base, RowNumber
 
 
 class StreamRow(Base):
@@ -21,5 +21,5 @@ class StreamRow(Base):
     kind: Mapped[str] = mapped_column(String(40))
     task: Mapped[int | None]
     round: Mapped[int | None]
-    node: Mapped[str | None] = mapped_column(Address)
+    node: Mapped[str | None] = mapped_column(AddressColumn)
     facts: Mapped[dict[str, Any]]

@@ -21,7 +21,7 @@ from orchestrator.identity.node_sign_in import NodeSignInService
 from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.tokens import TokenCreateRequest, TokenService
 from orchestrator.identity.users import UserCreateRequest, UserService
-from orchestrator.web.authorization import AuthenticatedRoute, Caller, OpenRoute
+from orchestrator.web.authorization import AuthenticatedRoute, CurrentPrincipal, OpenRoute
 from orchestrator.web.bodies import Body
 from orchestrator.web.idempotency.handler import mark_no_store
 from orchestrator.web.services import ServicesDep
@@ -37,37 +37,41 @@ Number = Annotated[int, Path(ge=1, lt=1 << 63, description="its number, as liste
 
 
 @tokens.get("")
-def list_tokens(services: ServicesDep, caller: Caller, paging: PagingDep) -> ListPage[TokenResponse]:
+def list_tokens(
+    services: ServicesDep, caller: CurrentPrincipal, paging: PagingDep
+) -> ListPage[TokenResponse]:
     """List API tokens, oldest first. Operators see only their own node's."""
     return paging.respond(services[TokenService].list(caller, paging.after(int), paging.limit))
 
 
 @tokens.post("", status_code=HTTPStatus.CREATED, dependencies=_SECRET)
-def create_token(request: TokenCreateRequest, services: ServicesDep, caller: Caller) -> TokenSecretResponse:
+def create_token(
+    request: TokenCreateRequest, services: ServicesDep, caller: CurrentPrincipal
+) -> TokenSecretResponse:
     """Create an API token with at most the caller's permissions. Its secret is shown only once."""
     return services[TokenService].create(caller, request)
 
 
 @tokens.get("/current")
-def get_current_token(services: ServicesDep, caller: Caller) -> TokenResponse:
+def get_current_token(services: ServicesDep, caller: CurrentPrincipal) -> TokenResponse:
     """Get the token that authenticates this request."""
     return services[TokenService].current(caller)
 
 
 @tokens.delete("/current", status_code=HTTPStatus.NO_CONTENT)
-def revoke_current_token(services: ServicesDep, caller: Caller) -> None:
+def revoke_current_token(services: ServicesDep, caller: CurrentPrincipal) -> None:
     """Revoke the token that authenticates this request, and every credential derived from it."""
     services[TokenService].revoke(caller, services[TokenService].current(caller).token)
 
 
 @tokens.post("/{token}/rotation", status_code=HTTPStatus.CREATED, dependencies=_SECRET)
-def rotate_token(token: TokenInPath, services: ServicesDep, caller: Caller) -> TokenSecretResponse:
+def rotate_token(token: TokenInPath, services: ServicesDep, caller: CurrentPrincipal) -> TokenSecretResponse:
     """Replace a token's secret and restart its lifetime. The old secret stops working at once."""
     return services[TokenService].rotate(caller, token)
 
 
 @tokens.delete("/{token}", status_code=HTTPStatus.NO_CONTENT)
-def revoke_token(token: TokenInPath, services: ServicesDep, caller: Caller) -> None:
+def revoke_token(token: TokenInPath, services: ServicesDep, caller: CurrentPrincipal) -> None:
     """Revoke a token and every credential derived from it: tokens, sessions, passkeys, invites."""
     services[TokenService].revoke(caller, token)
 
@@ -113,7 +117,7 @@ def end_session(session: SessionInPath, services: ServicesDep) -> None:
 
 
 @sessions.post("/dashboard/tickets", status_code=HTTPStatus.CREATED, dependencies=_SECRET)
-def create_ticket(services: ServicesDep, caller: Caller) -> TicketResponse:
+def create_ticket(services: ServicesDep, caller: CurrentPrincipal) -> TicketResponse:
     """Create a single-use link that signs a browser in to the dashboard, with the caller's permissions."""
     return services[SessionService].create_link(caller)
 
@@ -125,19 +129,19 @@ def list_users(services: ServicesDep, paging: PagingDep) -> ListPage[UserRespons
 
 
 @users.post("", status_code=HTTPStatus.CREATED, responses={404: {}})
-def create_user(request: UserCreateRequest, services: ServicesDep, caller: Caller) -> UserResponse:
+def create_user(request: UserCreateRequest, services: ServicesDep, caller: CurrentPrincipal) -> UserResponse:
     """Create a passkey user. They need a sign-in link to register their first passkey."""
     return services[UserService].add(caller, request)
 
 
 @users.post("/{user}/links", status_code=HTTPStatus.CREATED, dependencies=_SECRET)
-def create_user_link(user: Number, services: ServicesDep, caller: Caller) -> TicketResponse:
+def create_user_link(user: Number, services: ServicesDep, caller: CurrentPrincipal) -> TicketResponse:
     """Create a single-use sign-in link with which a user registers a passkey."""
     return services[UserService].create_link(caller, user)
 
 
 @users.delete("/{user}", status_code=HTTPStatus.NO_CONTENT)
-def delete_user(user: Number, services: ServicesDep, caller: Caller) -> None:
+def delete_user(user: Number, services: ServicesDep, caller: CurrentPrincipal) -> None:
     """Remove a user, and revoke every credential that they hold or created.
 
     A user whom the identity provider still gives a role can sign in again.
@@ -146,6 +150,6 @@ def delete_user(user: Number, services: ServicesDep, caller: Caller) -> None:
 
 
 @users.delete("/{user}/passkeys/{passkey}", status_code=HTTPStatus.NO_CONTENT)
-def remove_passkey(user: Number, passkey: Number, services: ServicesDep, caller: Caller) -> None:
+def remove_passkey(user: Number, passkey: Number, services: ServicesDep, caller: CurrentPrincipal) -> None:
     """Revoke a passkey and every credential derived from it. Only an admin removes other users'."""
     services[UserService].remove_passkey(caller, user, passkey)

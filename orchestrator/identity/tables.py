@@ -6,7 +6,7 @@ from sqlalchemy import JSON, ForeignKey, LargeBinary, String, UniqueConstraint
 from sqlalchemy.orm import Mapped, mapped_column, relationship
 
 from collegium.common.access.credentials import UNIQUE_IDS, ApiToken, Credential, DerivedRecord
-from collegium.common.database.base import Address, Base, DataclassTable, RowNumber
+from collegium.common.database.base import AddressColumn, Base, DataclassTable, RowNumber
 from contracts.api.identity import Role
 from orchestrator.web.access.principal import Principal
 
@@ -19,7 +19,7 @@ class _Credential(Credential):
     __abstract__ = True
 
     role: Mapped[Role] = mapped_column(String(20), sort_order=2)
-    node: Mapped[str | None] = mapped_column(Address, sort_order=2)
+    node: Mapped[str | None] = mapped_column(AddressColumn, sort_order=2)
     operations: Mapped[list[str] | None] = mapped_column(JSON(none_as_null=True), sort_order=2)
 
     def holder(self, token: int | None) -> Principal:
@@ -33,7 +33,7 @@ class TokenRecord(_Credential, ApiToken):
 
     created_unix_s: Mapped[int]
     issued_by: Mapped[str] = mapped_column(String(100))
-    signer: Mapped[str | None] = mapped_column(Address, default=None)
+    signer: Mapped[str | None] = mapped_column(AddressColumn, default=None)
 
 
 class SessionRecord(_Credential):
@@ -77,7 +77,7 @@ class UserRecord(DataclassTable):
     subject: Mapped[str] = mapped_column(String(255))
     name: Mapped[str] = mapped_column(String(100))
     role: Mapped[Role] = mapped_column(String(20))
-    node: Mapped[str | None] = mapped_column(Address)
+    node: Mapped[str | None] = mapped_column(AddressColumn)
     seen_unix_s: Mapped[int | None] = mapped_column(default=None)
     passkeys: Mapped[list[PasskeyRecord]] = relationship(
         lazy="selectin", cascade="all, delete-orphan", order_by=PasskeyRecord.id, init=False

@@ -20,7 +20,7 @@ from orchestrator.models.service import (
     list_newest_models,
 )
 from orchestrator.models.validation import ValidationService, require_validation
-from orchestrator.web.authorization import AuthenticatedRoute, Caller, LargeBodyRoute
+from orchestrator.web.authorization import AuthenticatedRoute, CurrentPrincipal, LargeBodyRoute
 from orchestrator.web.bodies import FewErrors
 from orchestrator.web.paths import NodeInPath, TaskInPath
 from orchestrator.web.services import ServicesDep
@@ -31,7 +31,7 @@ report_router = APIRouter(prefix="/v1", tags=["models"], route_class=LargeBodyRo
 _MARKDOWN = "text/markdown"
 
 ModelInPath = Annotated[Digest, Path(alias="digest", description="the adapter's digest")]
-Task = Annotated[int | None, Query(ge=1, lt=1 << 53, description="only models of this task")]
+_TaskFilter = Annotated[int | None, Query(ge=1, lt=1 << 53, description="only models of this task")]
 ModelInQuery = Annotated[Digest | None, Query(description="a model's digest; by default, the task's latest")]
 
 
@@ -41,7 +41,7 @@ def report_validation(
     task: TaskInPath,
     report: Annotated[NetworkValidation, FewErrors],
     services: ServicesDep,
-    caller: Caller,
+    caller: CurrentPrincipal,
 ) -> None:
     """Report a model's results in the operator's network, replacing its earlier report about that model.
 
@@ -59,7 +59,9 @@ def get_validation(task: TaskInPath, services: ServicesDep, model: ModelInQuery 
 
 
 @router.get("/models")
-def list_models(services: ServicesDep, paging: PagingDep, task: Task = None) -> ListPage[ModelResponse]:
+def list_models(
+    services: ServicesDep, paging: PagingDep, task: _TaskFilter = None
+) -> ListPage[ModelResponse]:
     """List the models of final rounds, newest first. Download a model as an artifact, by its digest.
 
     Voided and forged models, and those built on them, are left out.
@@ -69,7 +71,7 @@ def list_models(services: ServicesDep, paging: PagingDep, task: Task = None) -> 
 
 
 @router.get("/models/{digest}", responses={409: {}, 422: {}})
-def get_model(digest: ModelInPath, services: ServicesDep, task: Task = None) -> ModelCardResponse:
+def get_model(digest: ModelInPath, services: ServicesDep, task: _TaskFilter = None) -> ModelCardResponse:
     """Get a model's card: base model, lineage, each network's contribution, and its validation."""
     with services.database.read() as unit:
         return build_model_card(unit, services[ArtifactService].store, digest, task)
@@ -83,6 +85,6 @@ def get_model(digest: ModelInPath, services: ServicesDep, task: Task = None) -> 
         409: {},
     },
 )
-def get_model_card(digest: ModelInPath, services: ServicesDep, task: Task = None) -> PlainTextResponse:
+def get_model_card(digest: ModelInPath, services: ServicesDep, task: _TaskFilter = None) -> PlainTextResponse:
     """Get a model's card as a Markdown document."""
     return PlainTextResponse(render_markdown(get_model(digest, services, task)), media_type=_MARKDOWN)

@@ -5,7 +5,7 @@ from typing import Any
 from sqlalchemy import Text
 from sqlalchemy.orm import Mapped, mapped_column
 
-from collegium.common.database.base import Address, DataclassTable, DigestText
+from collegium.common.database.base import AddressColumn, DataclassTable, DigestText
 
 
 class ValidationReport(DataclassTable):
@@ -15,7 +15,7 @@ class ValidationReport(DataclassTable):
 
     task: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
     model_digest: Mapped[str] = mapped_column(DigestText, primary_key=True)
-    node: Mapped[str] = mapped_column(Address, primary_key=True)
+    node: Mapped[str] = mapped_column(AddressColumn, primary_key=True)
     report_digest: Mapped[str] = mapped_column(DigestText)
     report: Mapped[str] = mapped_column(Text)
 

@@ -27,7 +27,7 @@ from orchestrator.reports.processing_record import build_processing_record
 from orchestrator.reports.progress import EARLIER_ROUNDS, load_progress
 from orchestrator.reports.study import build_study
 from orchestrator.web.access.principal import Principal
-from orchestrator.web.authorization import AuthenticatedRoute, Caller
+from orchestrator.web.authorization import AuthenticatedRoute, CurrentPrincipal
 from orchestrator.web.closing_stream import ClosingStream
 from orchestrator.web.paths import RoundInPath, TaskInPath
 from orchestrator.web.services import ServicesDep
@@ -45,7 +45,9 @@ def _file(media_type: str) -> dict[int | str, dict[str, Any]]:
     response_class=ClosingStream,
     responses=_file(evidence.MEDIA_TYPE),
 )
-def export_evidence(task: TaskInPath, request: Request, services: ServicesDep, caller: Caller) -> Response:
+def export_evidence(
+    task: TaskInPath, request: Request, services: ServicesDep, caller: CurrentPrincipal
+) -> Response:
     """Download the task's artifacts, signed events and the audit log, for `collegium verify --bundle`."""
     chunks = services[EvidenceService].bundle(task)
     return stream_download(request, caller, chunks, f"evidence-task-{task}.zip", evidence.MEDIA_TYPE)
@@ -54,7 +56,7 @@ def export_evidence(task: TaskInPath, request: Request, services: ServicesDep, c
 @router.get(
     "/audit/export", tags=["compliance"], response_class=ClosingStream, responses=_file(export.MEDIA_TYPE)
 )
-def export_audit_log(request: Request, services: ServicesDep, caller: Caller) -> Response:
+def export_audit_log(request: Request, services: ServicesDep, caller: CurrentPrincipal) -> Response:
     """Download the audit log as JSON Lines, for `collegium audit verify`."""
     return stream_download(
         request, caller, export.stream_log(services.database), "audit.jsonl", export.MEDIA_TYPE
@@ -79,7 +81,7 @@ def get_study_report(task: TaskInPath, services: ServicesDep, model: ModelInQuer
 
 
 @router.get("/overview", tags=["health"])
-def get_overview(services: ServicesDep, caller: Caller) -> OverviewResponse:
+def get_overview(services: ServicesDep, caller: CurrentPrincipal) -> OverviewResponse:
     """Get the caller's pending decisions and the hub's problems, as on the dashboard's first page."""
     with services.database.read() as unit:
         return build_overview(ConsortiumView(unit, services.clock), caller)

@@ -7,7 +7,7 @@ from fastapi import APIRouter, Query
 from contracts.api.base import ListPage
 from contracts.api.rounds import CommentResponse
 from orchestrator.rounds.comments import CommentRequest, CommentService, load_comments
-from orchestrator.web.authorization import AuthenticatedRoute, Caller
+from orchestrator.web.authorization import AuthenticatedRoute, CurrentPrincipal
 from orchestrator.web.paths import NodeInPath, RoundInPath, TaskInPath
 from orchestrator.web.services import ServicesDep
 
@@ -19,7 +19,7 @@ OfRound = Annotated[int, Query(alias="round", ge=0, lt=1 << 32, description="0 f
 
 @router.get("/comments")
 def list_comments(
-    task: TaskInPath, services: ServicesDep, caller: Caller, number: OfRound = 0
+    task: TaskInPath, services: ServicesDep, caller: CurrentPrincipal, number: OfRound = 0
 ) -> ListPage[CommentResponse]:
     """List the comments on a task or one of its rounds. Operators see only their own network's."""
     with services.database.read() as unit:
@@ -28,7 +28,11 @@ def list_comments(
 
 @router.put("/refusals/{node}")
 def decline_task(
-    task: TaskInPath, node: NodeInPath, request: CommentRequest, services: ServicesDep, caller: Caller
+    task: TaskInPath,
+    node: NodeInPath,
+    request: CommentRequest,
+    services: ServicesDep,
+    caller: CurrentPrincipal,
 ) -> CommentResponse:
     """Record why the operator's own network declines a task. It can still approve later."""
     return services[CommentService].add(caller, "declined", (task, 0, node), request)
@@ -41,7 +45,7 @@ def explain_fault(
     node: NodeInPath,
     request: CommentRequest,
     services: ServicesDep,
-    caller: Caller,
+    caller: CurrentPrincipal,
 ) -> CommentResponse:
     """Add a comment that explains a fault of the operator's own network, such as a missed deadline."""
     return services[CommentService].add(caller, "explained", (task, round_number, node), request)
@@ -54,7 +58,7 @@ def uphold_fault(
     node: NodeInPath,
     request: CommentRequest,
     services: ServicesDep,
-    caller: Caller,
+    caller: CurrentPrincipal,
 ) -> CommentResponse:
     """Record why a node's fault in a round, such as a missed deadline, is not excused.
 

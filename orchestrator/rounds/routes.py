@@ -21,7 +21,7 @@ from orchestrator.chain.projection.state import ResultState
 from orchestrator.database import UnitOfWork
 from orchestrator.rounds.reports import compute_weight_shares, read_report
 from orchestrator.rounds.responses import build_fault_response, build_round_responses
-from orchestrator.web.authorization import AuthenticatedRoute, Caller
+from orchestrator.web.authorization import AuthenticatedRoute, CurrentPrincipal
 from orchestrator.web.bodies import Body
 from orchestrator.web.idempotency.handler import mark_no_store
 from orchestrator.web.paths import NodeInQuery, RoundInPath, TaskInPath, TaskInQuery
@@ -87,7 +87,7 @@ def create_grant(
     round_number: RoundInPath,
     request: GrantCreateRequest,
     services: ServicesDep,
-    caller: Caller,
+    caller: CurrentPrincipal,
 ) -> GrantResponse:
     """Create an API token with which a round's proposer or voter transfers that round's artifacts.
 

@@ -3,7 +3,7 @@
 from sqlalchemy import String
 from sqlalchemy.orm import Mapped, mapped_column
 
-from collegium.common.database.base import Address, DataclassTable, DigestText
+from collegium.common.database.base import AddressColumn, DataclassTable, DigestText
 from contracts.api.lifecycle import AbsenceCause
 from contracts.api.rounds import CommentKind
 from orchestrator.chain.projection.tables import DocumentKey
@@ -17,7 +17,7 @@ class AbsenceNote(DataclassTable):
     task: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
     round: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
     phase: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
-    node: Mapped[str] = mapped_column(Address, primary_key=True)
+    node: Mapped[str] = mapped_column(AddressColumn, primary_key=True)
     reason: Mapped[AbsenceCause] = mapped_column(String(40))
     since_unix_s: Mapped[int]
 
@@ -44,7 +44,7 @@ class Comment(DataclassTable):
     __tablename__ = "comments"
     task: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
     round: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
-    node: Mapped[str] = mapped_column(Address, primary_key=True)
+    node: Mapped[str] = mapped_column(AddressColumn, primary_key=True)
     kind: Mapped[CommentKind] = mapped_column(String(10), primary_key=True)
     text: Mapped[str] = mapped_column(String(MAX_CHARACTERS))
     author: Mapped[str] = mapped_column(String(100))

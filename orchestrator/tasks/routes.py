@@ -25,7 +25,7 @@ from orchestrator.tasks.responses import (
     build_task_responses,
 )
 from orchestrator.web.access import permissions
-from orchestrator.web.authorization import AuthenticatedRoute, Caller
+from orchestrator.web.authorization import AuthenticatedRoute, CurrentPrincipal
 from orchestrator.web.paths import TaskInPath
 from orchestrator.web.services import ServicesDep
 
@@ -51,7 +51,7 @@ def get_task(task: TaskInPath, services: ServicesDep, response: Response) -> Tas
 
 
 @router.get("/{task}/lifecycle")
-def get_lifecycle(task: TaskInPath, services: ServicesDep, caller: Caller) -> TaskStatus:
+def get_lifecycle(task: TaskInPath, services: ServicesDep, caller: CurrentPrincipal) -> TaskStatus:
     """Get for whom a task waits, why and since when, and each network's and hospital's part in it.
 
     Operators see only the hospitals of their own network.
@@ -90,7 +90,7 @@ def list_approvals(task: TaskInPath, services: ServicesDep, paging: PagingDep) -
 
 @router.post("/{task}/approvals", status_code=HTTPStatus.ACCEPTED)
 def approve_task(
-    task: TaskInPath, call: RelayApproval, services: ServicesDep, caller: Caller
+    task: TaskInPath, call: RelayApproval, services: ServicesDep, caller: CurrentPrincipal
 ) -> IntentResponse:
     """Relay a node's signed approval of a task to the chain."""
     permissions.require_node(caller, call.message.node)
@@ -99,7 +99,7 @@ def approve_task(
 
 @router.post("/{task}/revocations", status_code=HTTPStatus.ACCEPTED)
 def revoke_task(
-    task: TaskInPath, call: RelayRevocation, services: ServicesDep, caller: Caller
+    task: TaskInPath, call: RelayRevocation, services: ServicesDep, caller: CurrentPrincipal
 ) -> IntentResponse:
     """Relay a node's signed revocation of its approval, which takes effect from the next round."""
     permissions.require_node(caller, call.message.node)

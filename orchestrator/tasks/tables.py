@@ -5,7 +5,7 @@ from typing import Any
 from sqlalchemy import JSON, String, Text
 from sqlalchemy.orm import Mapped, mapped_column
 
-from collegium.common.database.base import Address, DataclassTable, DigestText
+from collegium.common.database.base import AddressColumn, DataclassTable, DigestText
 from contracts.api.lifecycle import Party, WaitCause
 
 NO_TASK = 0
@@ -32,7 +32,7 @@ class TemplateStatistics(DataclassTable):
     __tablename__ = "template_statistics"
 
     spec_digest: Mapped[str] = mapped_column(DigestText, primary_key=True)
-    node: Mapped[str] = mapped_column(Address, primary_key=True)
+    node: Mapped[str] = mapped_column(AddressColumn, primary_key=True)
     reported_unix_s: Mapped[int]
     statistics: Mapped[dict[str, Any]] = mapped_column(JSON)
 
@@ -45,7 +45,7 @@ class TaskReport(DataclassTable):
 
     spec_digest: Mapped[str] = mapped_column(DigestText, primary_key=True)
     task: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
-    node: Mapped[str] = mapped_column(Address, primary_key=True)
+    node: Mapped[str] = mapped_column(AddressColumn, primary_key=True)
     decided_unix_s: Mapped[int]
     """When the hub first received the network's current decision."""
     report: Mapped[dict[str, Any]] = mapped_column(JSON)
@@ -59,7 +59,7 @@ class WaitRecord(DataclassTable):
 
     task: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
     party: Mapped[Party] = mapped_column(String(10), primary_key=True)
-    node: Mapped[str] = mapped_column(Address, primary_key=True)
+    node: Mapped[str] = mapped_column(AddressColumn, primary_key=True)
     cause: Mapped[WaitCause] = mapped_column(String(40), primary_key=True)
     since_unix_s: Mapped[int]
     is_announced: Mapped[bool] = mapped_column(default=False)

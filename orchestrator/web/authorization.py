@@ -147,7 +147,7 @@ async def _caller(request: Request) -> Principal:
     return found
 
 
-Caller = Annotated[Principal, Depends(_caller)]
+CurrentPrincipal = Annotated[Principal, Depends(_caller)]
 """Dependency for the authenticated caller, whose permission has already been checked."""
 
 

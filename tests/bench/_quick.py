@@ -14,7 +14,7 @@ from itertools import product
 from statistics import fmean, stdev
 from typing import TypeVar
 
-from contracts.task.defaults import Settings
+from contracts.task.defaults import DraftSettings
 from tests.bench._flat_baselines import BASELINES
 from tests.bench._methods import train_federated
 from tests.bench._quick_tasks import QUICK_TASKS, build_quick_task
@@ -61,12 +61,12 @@ def run_compression() -> Iterator[Row]:
         yield Row.at_most(row.name, row.value, row.unit, 0.03, row.how)
 
 
-def _simulate(changes: Settings) -> Runs:
+def _simulate(changes: DraftSettings) -> Runs:
     results = iter(_map(partial(_measure, changes), list(product(_TASKS, SEEDS))))
     return {name: [next(results) for _ in SEEDS] for name in _TASKS}
 
 
-def _measure(changes: Settings, name: str, seed: int) -> Result:
+def _measure(changes: DraftSettings, name: str, seed: int) -> Result:
     with skip_redundant_work(task := build_quick_task(name, seed, changes)):
         return measure(train_federated, task)
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from itertools import chain
 from pathlib import Path
 
-from contracts.task.defaults import Settings, merge_settings
+from contracts.task.defaults import DraftSettings, merge_settings
 from deploy.demo import icd10, toy_data
 from tests.bench._datasets import read_rows
 from tests.bench._medquad import find_medquad
@@ -25,7 +25,7 @@ _SENTIMENT_SHARES = (0.7, 0.22, 0.08)
 _MAX_ANSWER_CHARS = 90
 
 
-def build_quick_task(name: str, seed: int, changes: Settings) -> Task:
+def build_quick_task(name: str, seed: int, changes: DraftSettings) -> Task:
     """Draft one of `QUICK_TASKS`, with these changes. The seed also divides the records."""
     folder = make_scratch_folder()
     own = QUICK_TASKS[name](folder / "data")
@@ -44,14 +44,14 @@ def _shuffle_records(folder: Path, order: random.Random) -> None:
         _write(file, [{key: row[key] for key in row if key != "institute"} for row in drawn])
 
 
-def _write_icd10(folder: Path) -> Settings:
+def _write_icd10(folder: Path) -> DraftSettings:
     """The demo's records: four specialised networks of two hospitals."""
     (toy_data if TINY else icd10).build(0, folder, PROFILE.networks, PROFILE.hospitals_per_network)
     # The drafted prompt lists all labels, which makes a record five times as long.
     return {"rounds": 3, "data": {"template": "plain", "prompt": "Diagnosis: {text}\nSee also:"}}
 
 
-def _write_sentiment(folder: Path) -> Settings:
+def _write_sentiment(folder: Path) -> DraftSettings:
     """Financial headlines in three networks of two hospitals, each network with another main label."""
     labels, size, order = ("negative", "neutral", "positive"), _TRAINING + _HELDOUT, random.Random(0)
     rows = read_rows("financial_sentiment", [{"text": f"{at}", "label": labels[at % 3]} for at in range(300)])
@@ -73,7 +73,7 @@ def _write_sentiment(folder: Path) -> Settings:
     return {"data": {"template": "plain", "prompt": "{text} sentiment:"}}
 
 
-def _write_medquad(folder: Path) -> Settings:
+def _write_medquad(folder: Path) -> DraftSettings:
     """The first sentences of MedQuAD's answers, at the six institutes that have the most short ones."""
     with find_medquad() as source:
         if source is None:
@@ -118,7 +118,7 @@ def _write(file: Path, rows: Rows) -> None:
     file.write_text("".join(json.dumps(row) + "\n" for row in rows))
 
 
-QUICK_TASKS: Mapping[str, Callable[[Path], Settings]] = {
+QUICK_TASKS: Mapping[str, Callable[[Path], DraftSettings]] = {
     "icd10": _write_icd10,
     "sentiment": _write_sentiment,
     "medquad": _write_medquad,

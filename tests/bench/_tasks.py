@@ -16,7 +16,7 @@ from collegium.task_folder import BuiltTask
 from contracts.digests import sha256_digest
 from contracts.protocol.terms import DEFAULT_TERMS, Terms
 from contracts.task import TaskSpec
-from contracts.task.defaults import Settings
+from contracts.task.defaults import DraftSettings
 from contracts.task.parent import Parent, read_parent
 from deploy.consortium.consortium import Consortium
 from deploy.consortium.layout import RunLayout
@@ -189,7 +189,7 @@ def build_default_task(seed: int) -> Task:
     return draft_task(folder, 1 if TINY else _DEMO_BLOCKS, seed, {"rounds": PROFILE.terms["rounds"], **data})
 
 
-def draft_task(folder: Path, blocks: int, seed: int, changes: Settings) -> Task:
+def draft_task(folder: Path, blocks: int, seed: int, changes: DraftSettings) -> Task:
     """Build what `collegium draft --blocks` makes of the records in `folder/data`, with these changes."""
     rows = [
         json.loads(line) | {"site": str(file)}

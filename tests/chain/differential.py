@@ -10,7 +10,7 @@ from pydantic.alias_generators import to_snake
 from contracts.digests import format_digest
 from contracts.protocol import views
 from contracts.protocol.abi import ContractName
-from contracts.protocol.events import Event, RelaySkipped
+from contracts.protocol.events import ContractEvent, RelaySkipped
 from contracts.protocol.governance_actions import GovernanceAction, GovernanceActionFile
 from contracts.protocol.settlement import sort_addresses
 from tests.chain.evm import FUNDERS, EvmChain, RevertError, error_selectors
@@ -133,7 +133,7 @@ class DifferentialHarness:
         assert actual == expected, f"{function}{arguments} shows {actual}, the reference {expected}"
 
 
-def _outcome(call: Callable[[], list[Event] | None]) -> list[Event] | str | None:
+def _outcome(call: Callable[[], list[ContractEvent] | None]) -> list[ContractEvent] | str | None:
     try:
         return call()
     except RevertError as error:

@@ -13,7 +13,7 @@ from contracts.protocol import abi
 from contracts.protocol.abi import CONTRACT_VERSION
 from contracts.protocol.codec import abi_encode
 from contracts.protocol.deployment import Deployment
-from contracts.protocol.events import Event, EventDecoder
+from contracts.protocol.events import ContractEvent, EventDecoder
 from contracts.protocol.views import calldata
 
 FUNDERS = ("0x" + "71" * 20, "0x" + "72" * 20)
@@ -90,7 +90,7 @@ class EvmChain:
         finally:
             self._evm.reset_transient_storage()
 
-    def send(self, to: str, data: bytes, sender: str) -> list[Event]:
+    def send(self, to: str, data: bytes, sender: str) -> list[ContractEvent]:
         """Execute a transaction in the current block and return its events. Raises RevertError."""
         self.call(to, data, sender)
         events = (self._decoder.decode(log.address, *log.data) for log in self._evm.result.logs)

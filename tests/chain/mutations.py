@@ -8,7 +8,7 @@ from typing import Any
 from pydantic import BaseModel
 
 from collegium.verify.facts import TaskFacts, applies_to_task
-from contracts.protocol.events import Event
+from contracts.protocol.events import ContractEvent
 
 
 def mutations(name: str, value: Any) -> Iterator[tuple[str, Any]]:
@@ -39,7 +39,7 @@ def mutations(name: str, value: Any) -> Iterator[tuple[str, Any]]:
                 )
 
 
-def find_event(facts: TaskFacts, kind: type[Event]) -> int:
+def find_event(facts: TaskFacts, kind: type[ContractEvent]) -> int:
     """Return the index of the task's first event of a type."""
     events = (logged.event for logged in facts.events)
     return next(
@@ -47,13 +47,13 @@ def find_event(facts: TaskFacts, kind: type[Event]) -> int:
     )
 
 
-def with_events(facts: TaskFacts, place: int, *events: Event) -> TaskFacts:
+def with_events(facts: TaskFacts, place: int, *events: ContractEvent) -> TaskFacts:
     """Return the facts with the event at index ``place`` replaced by ``events``."""
     new = (replace(facts.events[place], event=event) for event in events)
     return replace(facts, events=(*facts.events[:place], *new, *facts.events[place + 1 :]))
 
 
-def mutate_event(facts: TaskFacts, kind: type[Event]) -> Iterator[tuple[str, TaskFacts]]:
+def mutate_event(facts: TaskFacts, kind: type[ContractEvent]) -> Iterator[tuple[str, TaskFacts]]:
     """Yield mutants of the first event of a type: each field changed, dropped, and doubled."""
     place = find_event(facts, kind)
     event, name = facts.events[place].event, kind.__name__

@@ -190,7 +190,7 @@ class Reference:
         self._chain, self._at = chain, chain.deployment
         self.members, self.threshold, self.collateral = sort_addresses(members), threshold, collateral
         self.sender = self.helper = HELPER
-        self.events: list[events.Event] = []
+        self.events: list[events.ContractEvent] = []
         self.executed: set[str] = set()
         self.nodes: dict[str, views.NodeView] = {}
         self.owners: dict[int, str] = {}
@@ -630,7 +630,7 @@ class Reference:
         require(message.node not in received, "AlreadySent")
         require_signed(self.nodes[message.node].signer, message.digest(self._at.rounds_domain), signature)
 
-    def _announce(self, event: type[events.Event], message: RoundMessage, *values: object) -> None:
+    def _announce(self, event: type[events.ContractEvent], message: RoundMessage, *values: object) -> None:
         self.events.append(event(message.task, message.round, message.node, *values))
 
     # Treasury
@@ -716,7 +716,7 @@ class Reference:
         require(self._task(number).terms.has_money, "WrongTreasury")
         return self.tasks[number]
 
-    def _pay(self, account: str, amount: int, event: events.Event) -> None:
+    def _pay(self, account: str, amount: int, event: events.ContractEvent) -> None:
         self.tokens.update({account: amount, self._at.treasury: -amount})
         self.events.append(event)
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from collegium.common.chain.client import Rpc
-from collegium.common.chain.endpoint import Endpoint, Request
+from collegium.common.chain.endpoint import Endpoint, RpcRequest
 from collegium.common.chain.errors import NonceUsedError
 from contracts.protocol.events import Committed
 from contracts.protocol.governance_actions import CreateTask
@@ -158,7 +158,7 @@ def test_messages_of_one_kind_cost_one_estimate(
     methods: list[str] = []
     send = Endpoint.send
 
-    def noted(endpoint: Endpoint, requests: Sequence[Request], timeout_s: float) -> list[Any]:
+    def noted(endpoint: Endpoint, requests: Sequence[RpcRequest], timeout_s: float) -> list[Any]:
         methods.extend(method for method, _ in requests)
         return send(endpoint, requests, timeout_s)
 

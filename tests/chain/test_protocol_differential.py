@@ -14,7 +14,7 @@ import pytest
 
 from contracts.digests import ZERO_DIGEST, format_digest
 from contracts.protocol import governance_actions, messages, views
-from contracts.protocol.events import Event
+from contracts.protocol.events import ContractEvent
 from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE, ZERO_ADDRESS
 from contracts.protocol.messages import SCORE_LIMIT_MICRONATS as LIMIT
 from contracts.protocol.phase import Phase
@@ -427,7 +427,7 @@ def test_contracts_and_reference_agree_on_any_sequence_of_calls() -> None:
         *errors,
         "two seats",
         "lost points",
-        *(event.__name__ for event in get_args(Event)),
+        *(event.__name__ for event in get_args(ContractEvent)),
     } - LEFT_TO_SOLIDITY
     missing |= {
         repr(each) for each in (Phase.FINAL, Phase.REJECTED, Phase.ABORTED, *Standing, *Fault) if each

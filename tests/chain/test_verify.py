@@ -22,8 +22,8 @@ from contracts.protocol.events import (
     ActionExecuted,
     Attested,
     Claimed,
+    ContractEvent,
     Drawn,
-    Event,
     Funded,
     RelaySkipped,
     RoundVoided,
@@ -377,7 +377,7 @@ def test_every_mutation_is_detected_with_the_expected_finding(
     history: ChainHistory, honest: TaskFacts
 ) -> None:
     mutated = dict(mutations.mutate_views(honest, history.faulty, history.final))
-    for kind in set(get_args(Event)) - {RelaySkipped, TaskStoppedEarly}:
+    for kind in set(get_args(ContractEvent)) - {RelaySkipped, TaskStoppedEarly}:
         mutated.update(mutations.mutate_event(honest, kind))
     assert len(mutated) > 300
     source, cache = FolderArtifactSource(history.consortium.artifacts.folder), Cache()
@@ -407,7 +407,7 @@ def test_every_mutation_is_detected_with_the_expected_finding(
     ],
 )
 def test_event_at_the_wrong_time_is_reported(
-    history: ChainHistory, honest: TaskFacts, kind: type[Event], later_s: int, fact: str
+    history: ChainHistory, honest: TaskFacts, kind: type[ContractEvent], later_s: int, fact: str
 ) -> None:
     number = honest.events[mutations.find_event(honest, kind)].block
     block = replace(honest.blocks[number], time_unix_s=honest.blocks[number].time_unix_s + later_s)

@@ -17,7 +17,7 @@ from tier_local.site.cache import SiteCache
 from tier_local.site.idle import return_freed_memory
 from tier_local.site.policy.defaults import write_policy
 from tier_local.site.workers.group import WorkerGroup
-from tier_local.site.workers.settings import Strategy
+from tier_local.site.workers.settings import Parallelism
 
 needs_two_gpus = pytest.mark.skipif(torch.cuda.device_count() < 2, reason="NCCL needs one GPU per rank")
 both_strategies = pytest.mark.parametrize("strategy", ["ddp", "fsdp"])
@@ -38,14 +38,14 @@ def group(context: ChatTask) -> Iterator[WorkerGroup]:
 @needs_two_gpus
 @both_strategies
 @pytest.mark.parametrize("case", CASES)
-def test_two_gpus_match_one(group: WorkerGroup, context: ChatTask, strategy: Strategy, case: str) -> None:
+def test_two_gpus_match_one(group: WorkerGroup, context: ChatTask, strategy: Parallelism, case: str) -> None:
     Comparison(group, context, strategy, **CASES[case]).check(tolerance=0.01)
 
 
 @pytest.mark.real_gpu
 @needs_two_gpus
 @both_strategies
-def test_nccl_works_inside_the_sites_sandbox(tmp_path: Path, strategy: Strategy) -> None:
+def test_nccl_works_inside_the_sites_sandbox(tmp_path: Path, strategy: Parallelism) -> None:
     spec = make_task(tmp_path, "builtin")
     checks = run_doctor(
         make_hospital_with_workers(tmp_path, "cuda", {"per_machine": 2, "strategy": strategy}), spec

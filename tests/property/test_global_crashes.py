@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from contracts.protocol.phase import Phase
 from tests.support.global_sim import CrashPoint, Sim
-from tier_global.rounds.exchange import AttestReply, CommitReply, Reply, RevealReply, TrainReply
+from tier_global.rounds.exchange import AttestReply, CommitReply, RevealReply, RoundReply, TrainReply
 
 NODES = 4
 POINTS: tuple[CrashPoint, ...] = (
@@ -22,7 +22,7 @@ POINTS: tuple[CrashPoint, ...] = (
 crash_points = st.lists(st.sampled_from(POINTS), max_size=4)
 
 
-def signed_message(reply: Reply) -> tuple[str, object] | None:
+def signed_message(reply: RoundReply) -> tuple[str, object] | None:
     """Return the reply's kind and the message in it that goes on chain."""
     match reply:
         case TrainReply():

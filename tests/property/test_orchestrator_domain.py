@@ -11,7 +11,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from contracts.api.ledger import IntentStatus
 from contracts.protocol import events
-from contracts.protocol.events import Event
+from contracts.protocol.events import ContractEvent
 from contracts.protocol.governance_actions import Pause
 from contracts.protocol.messages import (
     Approval,
@@ -74,7 +74,7 @@ class History(RuleBasedStateMachine):
 
     # --- rules
 
-    def emit(self, event: Event) -> None:
+    def emit(self, event: ContractEvent) -> None:
         """Append an event to the log, and to the ledger."""
         block, index = divmod(len(self.log), 2)
         self.log.append((IndexedEvent(event, block, DIGEST, DIGEST, index), block * BLOCK_S))

@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 from collegium.common.chain.errors import NonceUsedError
 from collegium.common.chain.transactions import FeeEstimate, Fees, SignedTransaction
 from contracts.digests import sha256_digest
-from contracts.protocol.events import CouncilChanged, Event
+from contracts.protocol.events import ContractEvent, CouncilChanged
 from contracts.protocol.governance_actions import CreateTask
 from contracts.protocol.settlement import sort_addresses
 from contracts.protocol.signatures import derive_address
@@ -174,7 +174,7 @@ class ChainDouble:
         return len(self._pool)
 
     @property
-    def all_events(self) -> list[Event]:
+    def all_events(self) -> list[ContractEvent]:
         """Every event of the chain as it is."""
         return [indexed.event for mined in self._blocks for indexed in mined.events]
 

@@ -51,7 +51,7 @@ from tier_global.node.database import NodeDatabase, StoredVote
 from tier_global.node.inner import EvaluationResult, TrainingResult
 from tier_global.node.node import Node
 from tier_global.rounds.checks import HOLD_S
-from tier_global.rounds.exchange import Reply, Request, RoundMessage
+from tier_global.rounds.exchange import RoundMessage, RoundReply, RoundRequest
 from tier_global.rounds.stages import STAGE_PHASES, Stage
 from tier_global.signer.signing import KeySigner
 
@@ -333,10 +333,10 @@ class SimNode:
         self.clock = clock
         self.crash = CrashPlan()
         self.inner = SimInner(index + 1, self.crash)
-        self.replies: list[Reply] = []
+        self.replies: list[RoundReply] = []
         self.fetched: list[str] = []
 
-    def handle(self, request: Request, sim: "Sim", view: SimChainView | None = None) -> Reply:
+    def handle(self, request: RoundRequest, sim: "Sim", view: SimChainView | None = None) -> RoundReply:
         """Handle one request as a fresh process would, optionally with its own view of the chain."""
         with CrashingDatabase(self.folder / "node.sqlite", self.crash) as record:
             node = Node(
@@ -374,15 +374,15 @@ class SimMailbox:
 
     def __init__(self, sim: "Sim") -> None:
         self.sim = sim
-        self.sent: list[tuple[int, Request]] = []
+        self.sent: list[tuple[int, RoundRequest]] = []
         self._message_count = 0
-        self._queues: dict[int, deque[tuple[str, Request, float]]] = {}
+        self._queues: dict[int, deque[tuple[str, RoundRequest, float]]] = {}
         self._mine: set[str] = set()
 
     def connected(self) -> Mapping[int, str]:
         return {connection: self.sim.registered.get(connection, "") for connection in self.sim.connections}
 
-    def send(self, request: Request, to: int) -> str:
+    def send(self, request: RoundRequest, to: int) -> str:
         self._message_count += 1
         message_id = f"message {self._message_count}"
         self.sent.append((to, request))
@@ -405,7 +405,7 @@ class SimMailbox:
     def wait(self, timeout_s: int) -> None:
         """Return at once: the simulated nodes work in ``collect``."""
 
-    def _holds(self, entry: tuple[str, Request, float]) -> bool:
+    def _holds(self, entry: tuple[str, RoundRequest, float]) -> bool:
         _, request, sent_unix_s = entry
         wanted = STAGE_PHASES.get(Stage(request.stage))
         early = wanted is not None and self.sim.round.phase + 1 == wanted
@@ -490,7 +490,7 @@ class Sim(MemoryConsortium):
         """The digests that were attested in the latest round."""
         return {digest for digest, _ in self.round.attestations.values()}
 
-    def run(self, connection: int, request: Request) -> Reply | None:
+    def run(self, connection: int, request: RoundRequest) -> RoundReply | None:
         """Deliver a request and return the reply, or None if the node crashes."""
         node = self.nodes[self.connections[connection]]
         try:

@@ -43,7 +43,7 @@ from nvflare.private.fed.client.client_req_processors import ClientRequestProces
 from nvflare.private.fed.server.server_commands import ServerCommands
 from nvflare.private.fed.utils.fed_utils import fobs_initialize
 
-from tier_local.nvflare.patches.message_rules import MESSAGE_RULES, STREAM, STREAM_DATA, Party, may_send
+from tier_local.nvflare.patches.message_rules import MESSAGE_RULES, STREAM, STREAM_DATA, CellRole, may_send
 from tier_local.nvflare.provisioning.kit import Kit
 
 _FORGED = "forged"
@@ -192,11 +192,11 @@ class HostileSite:
                 yield self.site, victim, target, channel, topic, False
                 yield self.job, f"{victim}.{job}", target, channel, topic, True
                 yield self.site, "server", target, channel, topic, False
-            if may_send(Party.NODE, Party.SERVER, channel, topic):
+            if may_send(CellRole.NODE, CellRole.SERVER, channel, topic):
                 yield self.node, None, "server", channel, topic, True
-            if not may_send(Party.SITE, Party.SERVER, channel, topic):
+            if not may_send(CellRole.SITE, CellRole.SERVER, channel, topic):
                 yield self.site, None, "server", channel, topic, False
-            if not may_send(Party.SITE_JOB, Party.SERVER_JOB, channel, topic):
+            if not may_send(CellRole.SITE_JOB, CellRole.SERVER_JOB, channel, topic):
                 yield self.job, None, f"server.{job}", channel, topic, True
 
     def try_message(

@@ -27,7 +27,7 @@ from tier_local.site.policy.schema import ResourceLimits
 from tier_local.site.workers.agent import WorkerPlan
 from tier_local.site.workers.group import WorkerGroup
 from tier_local.site.workers.remote_learner import RemoteLearner
-from tier_local.site.workers.settings import Strategy, WorkerSettings
+from tier_local.site.workers.settings import Parallelism, WorkerSettings
 
 LORA = {"method": "lora", **ADAPTERS["lora"]}
 CASES: dict[str, dict[str, Any]] = {
@@ -95,7 +95,7 @@ class Comparison:
         self,
         group: WorkerGroup,
         context: ChatTask,
-        strategy: Strategy,
+        strategy: Parallelism,
         adapter: dict[str, Any] = LORA,
         precision: str = "float32",
         micro_batch_tokens: int | None = None,

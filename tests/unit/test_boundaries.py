@@ -51,6 +51,10 @@ INTERNAL_IMPORT = re.compile(
     r"((contracts|tier_local|tier_global|orchestrator|deploy|tests)\b|collegium\.(?!(plugin|testing)\b))",
     re.MULTILINE,
 )
+TYPE_NAME = re.compile(
+    r"(?<=^class )[A-Z]\w*|^[A-Z]\w*[a-z]\w*(?=(: TypeAlias)? = (?!TypeVar|ParamSpec))", re.MULTILINE
+)
+"""The name of a public class or type alias."""
 
 
 def find_matches(
@@ -82,9 +86,9 @@ def test_code_outside_the_site_asks_the_spec_instead_of_branching_on_privacy() -
     assert not found, "use a property of TaskSpec, such as has_noisy_losses, or Network.training_sites"
 
 
-def test_no_class_name_is_defined_twice() -> None:
+def test_no_public_class_or_type_alias_is_defined_twice() -> None:
     files = defaultdict(list)
-    for each in find_matches(re.compile(r"(?<=^class )[A-Z]\w*", re.MULTILINE), PACKAGES, (".py",)):
+    for each in find_matches(TYPE_NAME, PACKAGES, (".py",)):
         file, name = each.split(": ")
         files[name].append(file)
     assert {name: found for name, found in files.items() if len(found) > 1} == {}
@@ -107,6 +111,8 @@ def test_examples_templates_and_user_docs_import_only_the_public_api() -> None:
         (PRIVACY_TEST, "if job.spec.privacy is None:"),
         (PRIVACY_TEST, "uses = a if site.validates_only else b"),
         (INTERNAL_IMPORT, "import collegium.common.chain"),
+        (TYPE_NAME, "class Role(StrEnum):"),
+        (TYPE_NAME, 'Role = Literal["admin"]'),
     ],
 )
 def test_pattern_finds_a_violation(pattern: re.Pattern[str], source: str) -> None:

@@ -39,8 +39,8 @@ from tier_global.rounds.exchange import (
     CommitRequest,
     OpenRequest,
     RefusalReply,
-    Request,
     RevealRequest,
+    RoundRequest,
     TrainRequest,
     WorkRequest,
     get_sender,
@@ -304,7 +304,7 @@ class Coordinator:
     def _has_given_up(self, node: str, stage: Stage) -> bool:
         return (node, stage) in self._given_up or self._relay.has_refused(node, stage)
 
-    def _build_request(self, stage: Stage, node: str) -> Request:
+    def _build_request(self, stage: Stage, node: str) -> RoundRequest:
         if stage is Stage.REVEAL:
             return RevealRequest(task=self.task, round=self.round_number)
         if node not in self._grants:

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Protocol
 
-from tier_global.rounds.exchange import Reply, Request
+from tier_global.rounds.exchange import RoundReply, RoundRequest
 
 
 @dataclass(frozen=True)
@@ -12,7 +12,7 @@ class RequestOutcome:
     """The outcome of one request: a ``reply``, or a ``failure`` that says why there is none."""
 
     message_id: str
-    reply: Reply | None
+    reply: RoundReply | None
     failure: str = ""
 
 
@@ -29,7 +29,7 @@ class Mailbox(Protocol):
         Includes nodes that disconnected very recently. The address is "" if none is registered.
         """
 
-    def send(self, request: Request, to: int) -> str | None:
+    def send(self, request: RoundRequest, to: int) -> str | None:
         """Send a request to the node with Flower node ID ``to``; return its message ID, or None.
 
         None means that sending failed.

@@ -18,7 +18,7 @@ from tier_global.coordinator.reporters import AbsenceReporter
 from tier_global.coordinator.signers import SignatureVerifier
 from tier_global.rounds.exchange import (
     OpenReply,
-    Reply,
+    RoundReply,
     TrainReply,
     get_round_message,
 )
@@ -46,7 +46,7 @@ class NodeReply:
 
     node: str
     stage: Stage
-    reply: Reply
+    reply: RoundReply
 
 
 @dataclass

@@ -10,13 +10,15 @@ from contracts.errors import InvalidMessageError, ProtocolError
 from contracts.protocol.messages import Domain, Opening, Proposal, Reveal
 from tier_global.rounds.exchange import (
     OpenReply,
-    Reply,
+    RoundReply,
     TrainReply,
     get_round_message,
 )
 
 
-def check_reply(reply: Reply, node: str, view: RoundResponse, domain: Domain) -> tuple[bytes, str] | None:
+def check_reply(
+    reply: RoundReply, node: str, view: RoundResponse, domain: Domain
+) -> tuple[bytes, str] | None:
     """Validate a node's reply to the round coordinator, and return the digest and signature to verify.
 
     Checks the sender, role, round and content, but not the signature.

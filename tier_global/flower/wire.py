@@ -14,7 +14,7 @@ import collegium
 from contracts.sanitize import describe_validation_error
 from contracts.versions import NODE_MESSAGES, Version, describe_mismatch
 from tier_global.errors import MalformedMessageError
-from tier_global.rounds.exchange import Reply, Request
+from tier_global.rounds.exchange import RoundReply, RoundRequest
 
 MAX_TEXT_BYTES = 32 << 10
 MAX_MESSAGE_BYTES = 2 * MAX_TEXT_BYTES
@@ -23,9 +23,9 @@ MAX_MESSAGE_BYTES = 2 * MAX_TEXT_BYTES
 _MESSAGE = "message"
 _JSON = "json"
 
-Message = TypeVar("Message", Request, Reply)
-_REQUEST: TypeAdapter[Request] = TypeAdapter(Request)
-_REPLY: TypeAdapter[Reply] = TypeAdapter(Reply)
+Message = TypeVar("Message", RoundRequest, RoundReply)
+_REQUEST: TypeAdapter[RoundRequest] = TypeAdapter(RoundRequest)
+_REPLY: TypeAdapter[RoundReply] = TypeAdapter(RoundReply)
 
 
 class _Sender(BaseModel):
@@ -34,12 +34,12 @@ class _Sender(BaseModel):
     hub_version: Version
 
 
-def encode(message: Request | Reply) -> RecordDict:
+def encode(message: RoundRequest | RoundReply) -> RecordDict:
     """Serialize a request or reply into the content of a Flower message."""
     return RecordDict({_MESSAGE: ConfigRecord({_JSON: message.model_dump_json()})})
 
 
-def decode_request(records: RecordDict) -> Request:
+def decode_request(records: RecordDict) -> RoundRequest:
     """Parse the request in the content of a Flower message.
 
     Raises:
@@ -48,7 +48,7 @@ def decode_request(records: RecordDict) -> Request:
     return _decode(records, _REQUEST)
 
 
-def decode_reply(records: RecordDict) -> Reply:
+def decode_reply(records: RecordDict) -> RoundReply:
     """Parse the reply in the content of a Flower message.
 
     Raises:

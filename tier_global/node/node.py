@@ -48,10 +48,10 @@ from tier_global.rounds.exchange import (
     OpenReply,
     OpenRequest,
     RefusalReply,
-    Reply,
-    Request,
     RevealReply,
     RevealRequest,
+    RoundReply,
+    RoundRequest,
     TrainReply,
     TrainRequest,
     WorkRequest,
@@ -114,7 +114,7 @@ class Node:
         self._address = self.signer.node
         self._checks = NodeChecks(self._address, self.chain, self.clock)
 
-    def handle(self, request: Request) -> Reply:
+    def handle(self, request: RoundRequest) -> RoundReply:
         """Carry out one request of the round coordinator (identify, train, open, commit, reveal or attest).
 
         Checks the request against the chain, runs any training or evaluation, which can block until the
@@ -142,7 +142,7 @@ class Node:
             self.database.clear_failure(request.task, request.round, Stage(request.stage))
         return reply
 
-    def _dispatch(self, request: Request) -> Reply:
+    def _dispatch(self, request: RoundRequest) -> RoundReply:
         # Opening and revealing only complete earlier work, and withholding them would be a fault.
         if isinstance(request, TrainRequest | CommitRequest | AttestRequest):
             _require_compatible(request.hub_version)
@@ -160,7 +160,7 @@ class Node:
             case AttestRequest():
                 return self._attest(request)
 
-    def _refuse(self, request: Request, code: str, reason: str, detail: str) -> RefusalReply:
+    def _refuse(self, request: RoundRequest, code: str, reason: str, detail: str) -> RefusalReply:
         """Build a refusal for the hub. ``detail`` is only logged and stored, for the operator."""
         stage = Stage(request.stage)
         log.warning(

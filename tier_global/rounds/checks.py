@@ -8,7 +8,7 @@ from contracts.protocol.phase import Phase
 from contracts.protocol.views import RoundView
 from tier_global.errors import NodeRefusalError
 from tier_global.rounds.chain_view import JsonRpcChainView
-from tier_global.rounds.exchange import Request
+from tier_global.rounds.exchange import RoundRequest
 from tier_global.rounds.stages import STAGE_PHASES, Stage
 
 HOLD_S = 20.0
@@ -41,7 +41,7 @@ class NodeChecks:
         self._clock = clock
         self._is_clock_off = False
 
-    def await_phase(self, request: Request, stage: Stage) -> RoundView:
+    def await_phase(self, request: RoundRequest, stage: Stage) -> RoundView:
         """Return the round's on-chain state once it is in the phase for ``stage``, such as Training.
 
         If the round is one phase earlier, polls the chain for up to ``HOLD_S`` seconds.

@@ -26,10 +26,10 @@ from contracts.protocol.messages import (
 from contracts.sanitize import sanitize_line
 from contracts.versions import NODE_MESSAGES, Version
 
-Code = Annotated[str, StringConstraints(pattern=r"^[a-z][a-z_]{0,63}$")]
+_Code = Annotated[str, StringConstraints(pattern=r"^[a-z][a-z_]{0,63}$")]
 ReasonText = Annotated[str, Field(max_length=500), AfterValidator(sanitize_line)]
 """Human-readable text, sanitized because it appears in logs and on the dashboard."""
-Seconds = Annotated[Mapping[Code, Annotated[float, Field(allow_inf_nan=False)]], Field(max_length=32)]
+Seconds = Annotated[Mapping[_Code, Annotated[float, Field(allow_inf_nan=False)]], Field(max_length=32)]
 
 
 class _Exchange(BaseModel):
@@ -139,23 +139,23 @@ class RefusalReply(_Exchange):
     """A node's refusal of a request, with a machine-readable code and a reason."""
 
     stage: Literal["refusal"] = "refusal"
-    code: Code
+    code: _Code
     reason: ReasonText
 
 
 RoundMessage = Proposal | Opening | Commit | Reveal | Attestation
 WorkRequest = TrainRequest | OpenRequest | CommitRequest | AttestRequest
-Request = Annotated[
+RoundRequest = Annotated[
     IdentifyRequest | TrainRequest | OpenRequest | CommitRequest | RevealRequest | AttestRequest,
     Field(discriminator="stage"),
 ]
-Reply = Annotated[
+RoundReply = Annotated[
     IdentifyReply | TrainReply | OpenReply | CommitReply | RevealReply | AttestReply | RefusalReply,
     Field(discriminator="stage"),
 ]
 
 
-def get_round_message(reply: Reply) -> tuple[RoundMessage, str | None]:
+def get_round_message(reply: RoundReply) -> tuple[RoundMessage, str | None]:
     """Return the unverified message in a reply, and its signature. Openings and reveals have none.
 
     Raises:
@@ -175,7 +175,7 @@ def get_round_message(reply: Reply) -> tuple[RoundMessage, str | None]:
     raise InvalidMessageError(f"a reply of kind {reply.stage} contains no round message")
 
 
-def get_sender(reply: Reply) -> str:
+def get_sender(reply: RoundReply) -> str:
     """Return the unverified node address in a reply that is not a refusal."""
     return reply.node if isinstance(reply, IdentifyReply) else get_round_message(reply)[0].node
 

@@ -105,7 +105,7 @@ class _Probe:
     """Converts the gain to the kind's step, for which the tolerance is meant."""
 
 
-Evaluate = Callable[[Sequence[Candidate]], LossByDigest]
+EvaluateCandidates = Callable[[Sequence[Candidate]], LossByDigest]
 """Runs one inner job and returns the losses of the candidates and the parent; may raise InnerJobError."""
 
 
@@ -194,7 +194,7 @@ def score_proposals(
     parent: Parent,
     entries: Sequence[ProposalEntry],
     voter: str,
-    evaluate: Evaluate,
+    evaluate: EvaluateCandidates,
     round_number: int,
 ) -> Vote:
     """Score each proposal by how much a step towards it lowers the voter's loss, in micronats.

@@ -11,7 +11,7 @@ from pydantic import BaseModel, PositiveInt, ValidationError
 
 from contracts.sanitize import describe_validation_error, sanitize_line
 from contracts.task.adapter import LM_HEAD
-from contracts.task.defaults import Settings, limit_learning_rate, merge_settings
+from contracts.task.defaults import DraftSettings, limit_learning_rate, merge_settings
 from contracts.task.training import Training
 from tier_local.common.errors import InvalidInputError
 from tier_local.common.files import read_user_text
@@ -120,7 +120,12 @@ class FlockitConfig:
         return self.values.foundation_model_name.strip(", ")
 
     def apply(
-        self, settings: Settings, context_length: int | None, warn: Callable[[str], None], *, has_model: bool
+        self,
+        settings: DraftSettings,
+        context_length: int | None,
+        warn: Callable[[str], None],
+        *,
+        has_model: bool,
     ) -> dict[str, Any]:
         """Return a draft with FLockit's choices, and name each key that it does not honour.
 
@@ -182,7 +187,7 @@ class FlockitConfig:
             )
 
     def _find_unmet(
-        self, settings: Settings, context_length: int | None, *, has_model: bool
+        self, settings: DraftSettings, context_length: int | None, *, has_model: bool
     ) -> Iterator[tuple[str, str]]:
         """Yield the keys that the task does not honour, each with the reason."""
         for key, (_, value) in self.entries.items():
@@ -207,7 +212,7 @@ class FlockitConfig:
             yield from ((key, "differential privacy needs its own") for key in _SET_BY_PRIVACY)
 
 
-def _drop_unset(settings: Settings) -> dict[str, Any]:
+def _drop_unset(settings: DraftSettings) -> dict[str, Any]:
     return {
         key: _drop_unset(value) if isinstance(value, dict) else value
         for key, value in settings.items()

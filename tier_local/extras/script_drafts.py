@@ -23,7 +23,7 @@ from collegium.task_folder import ADAPTER_FILE
 from contracts.adapter.manifest import Tensors
 from contracts.sanitize import quote, quote_all
 from contracts.task import TaskSpec
-from contracts.task.defaults import Settings, merge_settings
+from contracts.task.defaults import DraftSettings, merge_settings
 from tier_local.common.devices import select_device
 from tier_local.common.errors import InvalidInputError, JobFailedError, PolicyRefusalError, as_invalid_input
 from tier_local.extras.kinds import script as kinds
@@ -94,7 +94,7 @@ class Script:
         wheel = package_script(file, entry_points, added_files, [cache, *(each.path for each in files)], warn)
         return cls(install_plugin(wheel, cache, warn), kind, files, cache, warn)
 
-    def fit(self, settings: Settings) -> dict[str, Any]:
+    def fit(self, settings: DraftSettings) -> dict[str, Any]:
         """Return a draft's settings with the script's model, the prefix of its names, and its steps."""
         task = Task(settings, self._cache)
         records, kind = task.check(self._files).records, task.load_kind()
@@ -143,7 +143,11 @@ class Script:
             return kinds.ScriptModel.model_validate(described), inputs
 
     def _run_trials(
-        self, settings: Settings, model: kinds.ScriptModel, sample: list[Record], other_sample: list[Record]
+        self,
+        settings: DraftSettings,
+        model: kinds.ScriptModel,
+        sample: list[Record],
+        other_sample: list[Record],
     ) -> dict[str, Any]:
         with tempfile.TemporaryDirectory() as folder:
             spec = (task := Task(settings, self._cache)).build(folder).spec
@@ -256,7 +260,7 @@ def refuse_copied_names(names: Iterable[str], source: str, spec: TaskSpec) -> No
             )
 
 
-def _refuse_fitted_normalization(options: Settings, other_options: Settings) -> None:
+def _refuse_fitted_normalization(options: DraftSettings, other_options: DraftSettings) -> None:
     """Raise `InvalidInputError` unless a script normalized two samples of images with the same values."""
     # The values are rounded to four digits.
     if not all(np.allclose(options[key], other_options[key], 1e-3, 1.5e-4) for key in ("mean", "std")):
@@ -276,7 +280,7 @@ def _plan_round(spec: TaskSpec, parent: Tensors) -> TrainerRound:
     return TrainerRound(0, parent, spec.training.seed, max_steps * [spec.training.learning_rate])
 
 
-def _describe_adapter(model: kinds.ScriptModel) -> Settings | None:
+def _describe_adapter(model: kinds.ScriptModel) -> DraftSettings | None:
     """Return the `adapter` section for a script's pretrained model; None if it has shown none."""
     if (config := model.peft) is None:
         return {"method": "full"} if model.names else None

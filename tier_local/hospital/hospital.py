@@ -105,7 +105,7 @@ _Model = TypeVar("_Model", bound=BaseModel)
 
 StartCheck = Callable[[SiteFile, TaskSpec], bool]
 """A form of `weights.is_own_start`."""
-SiteProblem = Literal["not_connected", "not_running", "no_certificate", "paused", "invalid_policy"]
+HospitalProblem = Literal["not_connected", "not_running", "no_certificate", "paused", "invalid_policy"]
 
 
 class HospitalStatus(BaseModel):
@@ -117,7 +117,7 @@ class HospitalStatus(BaseModel):
     name: str
     network: str
     version: str
-    problems: list[SiteProblem]
+    problems: list[HospitalProblem]
     needs_restart: bool
     connection: ConnectionState
     progress: Progress | None
@@ -236,7 +236,7 @@ class Hospital:
     def read_status(self) -> HospitalStatus:
         """Collect the site's state from local files, without connecting to anything."""
         settings = self.settings
-        problems: list[SiteProblem] = []
+        problems: list[HospitalProblem] = []
         connection, progress, policy, needs_restart = ConnectionState(), None, None, False
         kit = Kit.load(settings.kit) if settings.has_kit else None
         if kit is None:

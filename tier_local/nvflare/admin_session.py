@@ -8,7 +8,7 @@ from importlib import import_module
 from typing import Any
 
 from tier_local.common.errors import InvalidInputError, JobFailedError, ServerUnavailableError
-from tier_local.nvflare.provisioning.kit import Kit, Role
+from tier_local.nvflare.provisioning.kit import Kit, KitRole
 
 CONNECT_SECONDS = 10.0
 _COMMAND_SECONDS = 30.0
@@ -55,7 +55,7 @@ def admin_session(kit: Kit, connect_seconds: float = CONNECT_SECONDS) -> Iterato
 
     skip_config_search()
     skip_own_key_validation()
-    if kit.role is not Role.ADMIN:
+    if kit.role is not KitRole.ADMIN:
         raise InvalidInputError(f"{kit.folder} is the kit of a {kit.role}, not of an admin")
     host, port = kit.server_address()
     try:

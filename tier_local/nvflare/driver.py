@@ -32,16 +32,16 @@ from tier_local.nvflare.provisioning.connection import (
     ConnectionState,
     connect_to_server,
 )
-from tier_local.nvflare.provisioning.kit import Kit, Role
+from tier_local.nvflare.provisioning.kit import Kit, KitRole
 from tier_local.nvflare.provisioning.members import MEMBERS_VARIABLE
 from tier_local.server.offer_board import get_board
 
-Purpose = Literal["main", "job"]
+ProcessPurpose = Literal["main", "job"]
 
 _log = logging.getLogger(__name__)
 
 
-def register_driver(kit: Kit, purpose: Purpose) -> None:
+def register_driver(kit: Kit, purpose: ProcessPurpose) -> None:
     """Make the driver for the kit's role the only one in this process.
 
     Args:
@@ -54,7 +54,7 @@ def register_driver(kit: Kit, purpose: Purpose) -> None:
     if driver_mgr.drivers:
         raise RuntimeError("NVFlare has loaded its drivers already; register ours before the first cell")
     _Driver.kit, _Driver.purpose = kit, purpose
-    if kit.role is Role.SERVER:
+    if kit.role is KitRole.SERVER:
         driver_mgr.register(_ServerDriver)
     else:
         keep_to_loopback()
@@ -66,7 +66,7 @@ def register_driver(kit: Kit, purpose: Purpose) -> None:
 class _Driver(TcpDriver):  # type: ignore[misc] # NVFlare ships no types
     # Class attributes, because NVFlare creates a driver without arguments.
     kit: ClassVar[Kit]
-    purpose: ClassVar[Purpose]
+    purpose: ClassVar[ProcessPurpose]
 
     @patch(TcpDriver, "listen", "f5b0393d7a5c").override
     def listen(self, connector: Any) -> None:

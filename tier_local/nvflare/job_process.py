@@ -25,7 +25,7 @@ from tier_local.common.errors import InnerRoundError
 from tier_local.nvflare.driver import register_driver
 from tier_local.nvflare.main_process import load_kit_from_arguments, tune_garbage_collector
 from tier_local.nvflare.patches.filtered_cell import apply_patches
-from tier_local.nvflare.provisioning.kit import Role
+from tier_local.nvflare.provisioning.kit import KitRole
 from tier_local.site.policy.resources import hide_gpus
 from tier_local.site.policy.schema import read_policy
 from tier_local.site.settings import load_site_file
@@ -45,7 +45,7 @@ def main() -> int:
     apply_patches(kit)
     register_driver(kit, "job")
     patch(waiter_utils, "_SMALL_WAIT", "aa87a92b60f8").replace(_ABORT_CHECK_SECONDS)
-    if kit.role is Role.SITE:
+    if kit.role is KitRole.SITE:
         from nvflare.private.fed.app.client import worker_process as process
 
         # Finish the imports that both threads need before the second thread starts.

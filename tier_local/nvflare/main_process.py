@@ -19,7 +19,7 @@ from collegium.common.system.forking import keep_fork_server
 from tier_local.nvflare.driver import register_driver
 from tier_local.nvflare.launchers import launch_jobs_as_forks
 from tier_local.nvflare.patches.filtered_cell import apply_patches
-from tier_local.nvflare.provisioning.kit import Kit, Role
+from tier_local.nvflare.provisioning.kit import Kit, KitRole
 from tier_local.nvflare.provisioning.offer_channel import follow_offers
 from tier_local.site.settings import SiteFile
 
@@ -54,7 +54,7 @@ def main() -> int:
     kit = load_kit_from_arguments()
     apply_patches(kit)
     register_driver(kit, "main")
-    if kit.role is Role.SERVER:
+    if kit.role is KitRole.SERVER:
         from nvflare.private.fed.app.server import server_train as process
 
         tune_garbage_collector()

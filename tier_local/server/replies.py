@@ -40,7 +40,7 @@ from tier_local.messages import (
 from tier_local.privacy.keys import SignedKey
 from tier_local.transfers import FileSource, fetch_file
 
-Vote = Mapping[str, StratumSums]
+VoteSums = Mapping[str, StratumSums]
 """Sums of held-out losses, by adapter name."""
 _Expected = TypeVar("_Expected", bound=Reply)
 _CHUNK_BYTES = 1 << 20
@@ -106,7 +106,7 @@ class ReplyReader:
         delta = fetch_file(self.files, update.adapter, file_format.file_bytes, self.folder)
         return update, file_format.decode(start, delta)
 
-    def read_vote(self, reply: Reply) -> Vote:
+    def read_vote(self, reply: Reply) -> VoteSums:
         """Return a site's loss sums for exactly the job's adapters and the task's strata."""
         sums, strata = _expect(VoteReply, reply).sums, len(get_strata(self.job.spec.data))
         if sums.keys() != self.job.evaluated_adapters:

@@ -28,7 +28,7 @@ from tier_local.messages import (
 from tier_local.privacy.keys import SignedKey
 from tier_local.privacy.masking import UnmaskedSum
 from tier_local.server.participants import OutgoingRequest, Participants
-from tier_local.server.replies import ReplyReader, Vote
+from tier_local.server.replies import ReplyReader, VoteSums
 
 _WORK_TIME_SHARE, _MASKING_TIME_SHARE = 0.8, 0.3
 
@@ -57,7 +57,7 @@ class Summation(Protocol):
 
     def collect_votes(
         self, request: Evaluate, adapters: Mapping[str, Tensors], proposals: Mapping[str, Buffer]
-    ) -> list[Vote]:
+    ) -> list[VoteSums]:
         """Have the sites evaluate the adapters, and those that they compute from the proposals."""
 
 
@@ -90,7 +90,7 @@ class PlainSum:
 
     def collect_votes(
         self, request: Evaluate, adapters: Mapping[str, Tensors], proposals: Mapping[str, Buffer]
-    ) -> list[Vote]:
+    ) -> list[VoteSums]:
         """Return each site's loss sums."""
         delivery = OutgoingRequest(request, ReplyReader.read_vote, self.sites.active, adapters, proposals)
         return list(self.sites.ask(delivery).values())
@@ -119,7 +119,7 @@ class MaskedSum:
 
     def collect_votes(
         self, request: Evaluate, adapters: Mapping[str, Tensors], proposals: Mapping[str, Buffer]
-    ) -> list[Vote]:
+    ) -> list[VoteSums]:
         """Return the network's loss sums, which the sites weight themselves."""
         keys = self._request_work(request, adapters, proposals)
         total = self._sum(request, keys, "vote", {}, MIN_MASKING_SITES)

@@ -35,7 +35,7 @@ from tier_local.messages import (
 )
 from tier_local.server.outcome import DryRunFailure, Outcome
 from tier_local.server.participants import OutgoingRequest, Participants, Send
-from tier_local.server.replies import ReplyReader, Vote
+from tier_local.server.replies import ReplyReader, VoteSums
 from tier_local.server.strategies import open_strategy
 from tier_local.server.sums import select_summation
 from tier_local.server.validation import validate_model
@@ -152,7 +152,7 @@ def _aggregate_statistics(counts: Sequence[DatasetStatistics]) -> Outcome:
         raise JobFailedError("the sites' statistics exceed the limits of a report") from None
 
 
-def _aggregate_losses(spec: TaskSpec, sums: Sequence[Vote]) -> Outcome:
+def _aggregate_losses(spec: TaskSpec, sums: Sequence[VoteSums]) -> Outcome:
     totals = {name: sum_votes(spec, [each[name] for each in sums]) for name in sorted(sums[0])}
     min_records = spec.data.min_stratum_records
     losses = {name: total.loss_nats(min_records, spec.data.loss_weights) for name, total in totals.items()}

@@ -19,7 +19,7 @@ from tier_local.site.idle import IdleTimer, return_freed_memory, trim_heap
 from tier_local.site.permit import Permit
 from tier_local.site.policy.resources import restore_memory_limit
 from tier_local.site.policy.schema import ResourceLimits
-from tier_local.site.records import Dataset, RecordCache
+from tier_local.site.records import RecordCache, SiteDataset
 from tier_local.site.secure_aggregation import PendingResult
 from tier_local.site.settings import SiteFile
 from tier_local.site.workers.group import WorkerGroup
@@ -52,7 +52,7 @@ class SiteCache:
     """For each site's data folder, the parent digest, round and inner round of its last training."""
     adapters: AdapterCache = field(default_factory=AdapterCache)
     """Files on disk that hold no records. They outlast the idle timeout."""
-    batches: dict[Path, tuple[Dataset, Iterator[Sequence[int]]]] = field(default_factory=dict)
+    batches: dict[Path, tuple[SiteDataset, Iterator[Sequence[int]]]] = field(default_factory=dict)
     """For each site's data folder, the examples and remaining batches of a round with gradient averaging."""
     trainers: dict[Path, tuple[Request, TrainerProcess]] = field(default_factory=dict)
     """For each site's data folder, its last request, and the plugin's trainer that waits for the next."""

@@ -99,7 +99,7 @@ class _Handlers:
     cache: SiteCache
     on_progress: Callable[[Progress], None]
 
-    def handle(self, request: Request) -> results.Result:
+    def handle(self, request: Request) -> results.SiteResult:
         match request:
             case Precheck():
                 return self._precheck(request)
@@ -149,7 +149,7 @@ class _Handlers:
             require_gpu_permission(site.device, limits)
         return results.Acceptance()
 
-    def _train(self, request: Train) -> results.Result:
+    def _train(self, request: Train) -> results.SiteResult:
         permit, training = self.permit, self.permit.spec.training
         progress = ProgressReporter(permit, self.on_progress)
         require_first_parent(request.job, permit.spec, permit.read_policy())
@@ -191,7 +191,7 @@ class _Handlers:
             self.cache.encoders[folder] = version, encoder
         return encoder
 
-    def _evaluate(self, request: Evaluate) -> results.Result:
+    def _evaluate(self, request: Evaluate) -> results.SiteResult:
         permit = self.permit
         progress = ProgressReporter(permit, self.on_progress)
         adapters = self._load_adapters(request)

@@ -35,7 +35,7 @@ from tier_local.site.policy import consent, vote_groups
 from tier_local.site.policy.egress import EgressEvent, EgressLog
 from tier_local.site.policy.privacy_budget import TaskAccount, needs_recovery
 from tier_local.site.policy.schema import Policy
-from tier_local.site.records import Dataset, Excluded, Part, RecordStore, Selection
+from tier_local.site.records import Excluded, Part, RecordStore, Selection, SiteDataset
 from tier_local.site.results import FromRecords, SiteVote, Update
 from tier_local.site.scope import RequestScope
 from tier_local.site.statistics import BinNames, BinnedRecord, compute_private_statistics, compute_statistics
@@ -61,7 +61,7 @@ class Mechanism(ABC):
         """Raise unless the protection holds for this many more training steps, or else jobs."""
 
     @abstractmethod
-    def select(self, read: Callable[[Part], Dataset], begin: Callable[[int], object]) -> Selection:
+    def select(self, read: Callable[[Part], SiteDataset], begin: Callable[[int], object]) -> Selection:
         """Choose the request's records.
 
         Args:
@@ -80,11 +80,11 @@ class Mechanism(ABC):
         """Check a result for the last time, and return its `event` with what pays for it."""
 
     @abstractmethod
-    def group(self, dataset: Dataset) -> Patients | None:
+    def group(self, dataset: SiteDataset) -> Patients | None:
         """Return the indices of the examples that are sampled and clipped together, or None if none are."""
 
     @abstractmethod
-    def add_offsets(self, dataset: Dataset) -> Sequence[AnyExample]:
+    def add_offsets(self, dataset: SiteDataset) -> Sequence[AnyExample]:
         """Return a permit's training examples, with label offsets unless the learner may count labels."""
 
     @abstractmethod
@@ -133,7 +133,7 @@ class _Plain(Mechanism):
     def admit(self, policy: Policy, count: int) -> None:
         pass
 
-    def select(self, read: Callable[[Part], Dataset], begin: Callable[[int], object]) -> Selection:
+    def select(self, read: Callable[[Part], SiteDataset], begin: Callable[[int], object]) -> Selection:
         scope = self._scope
         usable = RecordStore(scope).select(read)
         begin(len(records := usable.records))
@@ -160,10 +160,10 @@ class _Plain(Mechanism):
             raise PolicyRefusalError(Rule.MIN_RECORDS, "min_group_records was raised during the vote")
         return event
 
-    def group(self, dataset: Dataset) -> None:
+    def group(self, dataset: SiteDataset) -> None:
         return None
 
-    def add_offsets(self, dataset: Dataset) -> Sequence[AnyExample]:
+    def add_offsets(self, dataset: SiteDataset) -> Sequence[AnyExample]:
         return dataset.examples
 
     def filter_metrics(self, metrics: Mapping[str, float]) -> Mapping[str, float]:
@@ -210,7 +210,7 @@ class _Private(Mechanism):
         if self._settings.unit == "patient" and not RecordStore(self._scope).names_patients():
             raise PolicyRefusalError(Rule.PRIVACY, "register the records with a patient column")
 
-    def select(self, read: Callable[[Part], Dataset], begin: Callable[[int], object]) -> Selection:
+    def select(self, read: Callable[[Part], SiteDataset], begin: Callable[[int], object]) -> Selection:
         # A refusal has no noise, so it must not depend on how many records the task finds usable.
         begin((store := RecordStore(self._scope)).count_lines())
         selection = store.select(read)
@@ -239,10 +239,10 @@ class _Private(Mechanism):
             charge = account.charge_release(self._scope.use, self._cost, event.time_unix_s)
         return event.model_copy(update={"charge": charge, "result_id": result.result_id})
 
-    def group(self, dataset: Dataset) -> Patients:
+    def group(self, dataset: SiteDataset) -> Patients:
         return group_by_unit(dataset.records, self._settings.unit)
 
-    def add_offsets(self, dataset: Dataset) -> Sequence[AnyExample]:
+    def add_offsets(self, dataset: SiteDataset) -> Sequence[AnyExample]:
         scope = self._scope
         if scope.purpose is not None:
             # The task's one draw is paid for by its first round, and must not come from a trial's records.
@@ -320,7 +320,7 @@ class _Private(Mechanism):
             offsets = ledger.find_offsets(self._scope.spec.digest)
         return None if offsets is None else np.array(offsets)
 
-    def _claim(self, dataset: Dataset, use: JobKind) -> Dataset:
+    def _claim(self, dataset: SiteDataset, use: JobKind) -> SiteDataset:
         """Reserve the patients for a use, and leave out those that another use in the task has taken."""
         if not dataset.records:
             return dataset

@@ -57,7 +57,7 @@ from tier_local.site.policy.budgets import Workload, require_granted_result, req
 from tier_local.site.policy.egress import EgressLog, TrainingEvent, UnmaskingEvent, select_events
 from tier_local.site.policy.resources import limit_memory
 from tier_local.site.policy.schema import Policy, read_policy
-from tier_local.site.records import Dataset, InventoryPermit, RecordCache, RecordStore, Selection
+from tier_local.site.records import InventoryPermit, RecordCache, RecordStore, Selection, SiteDataset
 from tier_local.site.scope import Purpose, RequestScope
 from tier_local.site.secure_aggregation import describe_work, require_pinned_peers
 from tier_local.site.settings import SiteFile
@@ -271,7 +271,7 @@ class Permit(TaskPermit):
         with self._scope.lock_log() as (log, _):
             return self._find_counts(log, cohort) or tuple(request.keys[site].records for site in cohort)
 
-    def release(self, result: results.Result) -> Released:
+    def release(self, result: results.SiteResult) -> Released:
         """Check a result against the policy and consent, log it, publish its file, and return the reply."""
         if self._is_spent or type(result) is not _get_result_type(self.request, self.spec):
             raise PolicyRefusalError(
@@ -493,7 +493,7 @@ class LocalPermit(TaskPermit):
         """Return the training records, not tokenized. Raises `InvalidInputError` if one does not fit."""
         return self._store.read_raw("train")
 
-    def rehearse(self, kind: AnyKind) -> Dataset:
+    def rehearse(self, kind: AnyKind) -> SiteDataset:
         """Return the job's records if they are enough. Raises `InvalidInputError` if one does not fit."""
         read, use = partial(self._store.read, kind, RecordCache(), self.check), self._scope.use
         dataset = self._store.select(read).test if use == "validate" else read(use)
@@ -578,7 +578,7 @@ def _measure(scope: RequestScope, policy: Policy, records: int, paid_steps: int 
     return Workload(scope.spec, records, steps, paid_steps)
 
 
-def _get_result_type(request: Request, spec: TaskSpec) -> type[results.Result]:
+def _get_result_type(request: Request, spec: TaskSpec) -> type[results.SiteResult]:
     match request:
         case Precheck() | DryRun():
             return results.Acceptance

@@ -30,7 +30,7 @@ from tier_local.site.policy import consent
 from tier_local.site.policy.budgets import count_task_steps
 from tier_local.site.scope import RequestScope
 
-Dataset = EncodedDataset[AnyExample]
+SiteDataset = EncodedDataset[AnyExample]
 Part = JobKind | Literal["test"]
 """A part of a data set: that for a kind of job, or the test records."""
 _FILES = {"evaluate": HELDOUT_FILE, "test": TEST_FILE}
@@ -60,15 +60,15 @@ class Selection:
         excluded: In a statistics job, what none of the parts has.
     """
 
-    training: Dataset = field(default_factory=lambda: EncodedDataset([], [], [], 0))
-    heldout: Dataset = field(default_factory=lambda: EncodedDataset([], [], [], 0))
+    training: SiteDataset = field(default_factory=lambda: EncodedDataset([], [], [], 0))
+    heldout: SiteDataset = field(default_factory=lambda: EncodedDataset([], [], [], 0))
     is_pooled: Sequence[bool] = ()
-    test: Dataset = field(default_factory=lambda: EncodedDataset([], [], [], 0))
+    test: SiteDataset = field(default_factory=lambda: EncodedDataset([], [], [], 0))
     is_external: bool = False
     excluded: Excluded = Excluded()
 
     @property
-    def parts(self) -> tuple[Dataset, Dataset, Dataset]:
+    def parts(self) -> tuple[SiteDataset, SiteDataset, SiteDataset]:
         """The training, the held-out and the test part."""
         return self.training, self.heldout, self.test
 
@@ -87,7 +87,7 @@ class RecordCache:
         rounds: For each data folder, the version and the selection of its round with gradient averaging.
     """
 
-    encoded: dict[Path, tuple[Sequence[Record], Dataset]] = field(default_factory=dict)
+    encoded: dict[Path, tuple[Sequence[Record], SiteDataset]] = field(default_factory=dict)
     rounds: dict[Path, tuple[str, Selection]] = field(default_factory=dict)
 
 
@@ -176,7 +176,7 @@ class RecordStore:
         with consent.open_ledger(self._site.state_folder) as ledger:
             return ledger.without_withdrawn(records)
 
-    def read(self, kind: AnyKind, cache: RecordCache, check: Callable[[], None], use: Part) -> Dataset:
+    def read(self, kind: AnyKind, cache: RecordCache, check: Callable[[], None], use: Part) -> SiteDataset:
         """Read and tokenize the records that consent and the policy permit. Raises as `read_raw` does.
 
         Args:
@@ -210,7 +210,7 @@ class RecordStore:
         limit = self._scope.require_policy().max_completion_tokens
         return encoded.filter([limit is None or tokens <= limit for tokens in encoded.completion_lengths])
 
-    def select(self, read: Callable[[Part], Dataset]) -> Selection:
+    def select(self, read: Callable[[Part], SiteDataset]) -> Selection:
         """Return the parts that the job's kind uses, given a function that reads one."""
         match use := self._scope.use:
             case "train":
@@ -225,7 +225,7 @@ class RecordStore:
             return Selection(test=self.without_used(everything, ()), is_external=True)
         return Selection(test=self.without_used(read("test"), read("evaluate").records))
 
-    def without_used(self, test: Dataset, others: Sequence[Record]) -> Dataset:
+    def without_used(self, test: SiteDataset, others: Sequence[Record]) -> SiteDataset:
         """Leave out the test patients who are among `others`, or trained or voted in an earlier export."""
         known = {each.patient or each.identity for each in others}
         with consent.open_ledger(self._site.state_folder) as ledger:

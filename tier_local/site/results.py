@@ -140,7 +140,7 @@ class MaskSeed:
 
 FromRecords = Update | SiteVote | Counts | Performance
 """The results that a budget pays for."""
-Result = (
+SiteResult = (
     Acceptance | ModelReceipt | FromRecords | EncryptedUpdate | Average | MaskingKey | MaskedValues | MaskSeed
 )
 
@@ -174,7 +174,7 @@ def list_payloads(
 
 
 def build_reply(
-    spec: TaskSpec, result: Result, publish: Callable[[Iterable[Buffer]], FileReference]
+    spec: TaskSpec, result: SiteResult, publish: Callable[[Iterable[Buffer]], FileReference]
 ) -> Reply:
     """Return the message for a result. If the result has a file, `publish` offers it for download."""
     match result:

@@ -18,7 +18,7 @@ from tier_local.site.cache import SiteCache
 from tier_local.site.model import SiteModel
 from tier_local.site.permit import PermittedRecords, TaskPermit
 from tier_local.site.policy.budgets import round_down_count
-from tier_local.site.records import Dataset
+from tier_local.site.records import SiteDataset
 from tier_local.site.results import Update
 
 if TYPE_CHECKING:
@@ -189,7 +189,7 @@ class Trainer:
 
 
 def _build_metrics(
-    dataset: Dataset, trained: "TrainedAdapter | None", batch_size: int, min_records: int
+    dataset: SiteDataset, trained: "TrainedAdapter | None", batch_size: int, min_records: int
 ) -> dict[str, float]:
     """Build the metrics of a training run, none of which describes fewer than `min_records` records."""
     counts = {"records": len(dataset.examples), "records_too_long": dataset.too_long}

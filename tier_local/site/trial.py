@@ -18,7 +18,7 @@ from tier_local.privacy.noise import Patients
 from tier_local.site.cache import SiteCache
 from tier_local.site.model import ProgressReporter, SiteModel, load_model
 from tier_local.site.permit import LocalPermit, PermittedRecords
-from tier_local.site.records import Dataset, Selection
+from tier_local.site.records import Selection, SiteDataset
 from tier_local.site.trainer import Trainer
 from tier_local.site.weights import recompute_initial_adapter
 
@@ -33,7 +33,7 @@ class TrialJob:
     """The permit and all records of a training job or a vote."""
 
     permit: LocalPermit
-    dataset: Dataset
+    dataset: SiteDataset
 
 
 @dataclass(frozen=True)
@@ -142,7 +142,7 @@ def _vote(job: TrialJob, start: Tensors, cache: SiteCache) -> SiteModel:
     return model
 
 
-def _select(job: TrialJob, model: SiteModel, max_rows: int, scale: int) -> Iterator[Dataset]:
+def _select(job: TrialJob, model: SiteModel, max_rows: int, scale: int) -> Iterator[SiteDataset]:
     """Yield the records of the largest passes. A long record takes a row for each of its windows."""
     owners, lengths, windows = list[int](), list[int](), list[range]()
     for index, example in enumerate(job.dataset.examples):

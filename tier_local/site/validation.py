@@ -32,7 +32,7 @@ from tier_local.learning.data.subgroups import assign_subgroups
 from tier_local.learning.kinds.base import AnyKind
 from tier_local.learning.training.task_model import LOG_ODDS, ProgressCallback, Scores
 from tier_local.privacy.noise import sample_gaussian
-from tier_local.site.records import Dataset
+from tier_local.site.records import SiteDataset
 
 if TYPE_CHECKING:
     from tier_local.site.workers.remote_learner import AnyLearner
@@ -71,7 +71,7 @@ Cohort = Sequence[ScoredRecord]
 
 
 def score_records(
-    spec: TaskSpec, learner: "AnyLearner", adapter: Tensors, dataset: Dataset, progress: ProgressCallback
+    spec: TaskSpec, learner: "AnyLearner", adapter: Tensors, dataset: SiteDataset, progress: ProgressCallback
 ) -> Cohort:
     """Run a model on some records of every patient. It gets no label offsets, as in the shared export."""
 

@@ -6,7 +6,7 @@ from typing import Any
 from sqlalchemy import BigInteger, String, func, select
 from sqlalchemy.orm import Mapped, mapped_column
 
-from collegium.common.database.base import Address, Base, DataclassTable, DigestText
+from collegium.common.database.base import AddressColumn, Base, DataclassTable, DigestText
 from collegium.common.database.unit_of_work import Repository
 from contracts.audit.log import AuditEntry, AuditRow
 
@@ -27,7 +27,7 @@ class AuditLogRow(Base):
     operation: Mapped[str] = mapped_column(_ShortText)
     task: Mapped[int | None] = mapped_column(index=True)
     round: Mapped[int | None]
-    node: Mapped[str | None] = mapped_column(Address, index=True)
+    node: Mapped[str | None] = mapped_column(AddressColumn, index=True)
     outcome: Mapped[str] = mapped_column(String(10))
     reason: Mapped[str | None] = mapped_column(_ShortText)
     correlation_id: Mapped[str] = mapped_column(_ShortText)

@@ -16,7 +16,7 @@ from collegium.common.chain.safe_web3 import Contract, Web3Exception, open_web3
 from contracts.protocol import abi
 from contracts.protocol.abi import ContractName
 from contracts.protocol.codec import DECODING_ERRORS, from_abi_value, to_abi_value
-from contracts.protocol.events import EVENTS, Event, InvalidLogError
+from contracts.protocol.events import EVENTS, ContractEvent, InvalidLogError
 from contracts.protocol.views import InvalidViewError, NodeView, RoundView, TaskView, calldata, load_function
 from contracts.sanitize import sanitize_excerpt
 
@@ -93,7 +93,7 @@ class LogDecoder:
     def __init__(self, addresses: Mapping[ContractName, str]) -> None:
         self._names = {address.lower(): name for name, address in addresses.items() if name in EVENTS}
 
-    def decode(self, log: Log, only: type[Event] | None = None) -> Event | None:
+    def decode(self, log: Log, only: type[ContractEvent] | None = None) -> ContractEvent | None:
         """Return the event in a log, or None if it is not a protocol event or not of the type ``only``.
 
         Raises:
@@ -109,7 +109,7 @@ class LogDecoder:
         entry: Any = dict.fromkeys(_LOG_POSITION_FIELDS) | log | {"topics": topics, "data": data}
         try:
             values = event.process_log(entry)["args"]
-            result: Event = from_abi_value(
+            result: ContractEvent = from_abi_value(
                 kind, _to_tuples([values[each["name"]] for each in event.abi["inputs"]])
             )
         except (Web3Exception, *DECODING_ERRORS) as error:
@@ -174,7 +174,7 @@ def _load_contract(name: ContractName) -> type[Contract]:
 
 
 @cache
-def _event_types(name: ContractName) -> Mapping[bytes, type[Event]]:
+def _event_types(name: ContractName) -> Mapping[bytes, type[ContractEvent]]:
     events = _load_contract(name).events
     return {bytes.fromhex(events[kind.__name__].topic[2:]): kind for kind in EVENTS[name]}
 

@@ -9,7 +9,7 @@ from typing import Any
 
 from tenacity import RetryCallState, Retrying, retry_if_exception_type
 
-from collegium.common.chain.endpoint import MAX_RESPONSE_BYTES, Capability, Endpoint, Request
+from collegium.common.chain.endpoint import MAX_RESPONSE_BYTES, Capability, Endpoint, RpcRequest
 from collegium.common.chain.errors import (
     ChainError,
     ContractRevertError,
@@ -137,7 +137,7 @@ class Rpc:
         result = self.request("eth_call", {"to": to, "data": "0x" + data.hex(), **call_fields}, block)
         return parse_bytes(result, "result of eth_call")
 
-    def batch(self, requests: Sequence[Request]) -> list[Any]:
+    def batch(self, requests: Sequence[RpcRequest]) -> list[Any]:
         """Send requests in batches and return the results in order. Raises if one reverts."""
         return [_result(result) for result in self._send_all(requests)]
 
@@ -191,13 +191,13 @@ class Rpc:
         at_most_unix_s = now_unix_s if server_unix_s is None else min(now_unix_s, server_unix_s + _DATE_LAG_S)
         return now_unix_s - max(sealed_unix_s, at_most_unix_s)
 
-    def _send_all(self, requests: Sequence[Request]) -> list[Any]:
+    def _send_all(self, requests: Sequence[RpcRequest]) -> list[Any]:
         results: list[Any] = []
         while len(results) < len(requests):
             results += self._send_with_failover(requests[len(results) :], self._retry_timeout_s)
         return results
 
-    def _send_with_failover(self, requests: Sequence[Request], retry_timeout_s: float) -> list[Any]:
+    def _send_with_failover(self, requests: Sequence[RpcRequest], retry_timeout_s: float) -> list[Any]:
         """Return results or revert errors for a non-empty prefix of ``requests``."""
         errors: list[ChainError] = []
 
@@ -226,7 +226,7 @@ class Rpc:
         )
         return retrying(try_each_endpoint)
 
-    def _send_to(self, endpoint: Endpoint, requests: Sequence[Request]) -> list[Any]:
+    def _send_to(self, endpoint: Endpoint, requests: Sequence[RpcRequest]) -> list[Any]:
         try:
             self._require_chain(endpoint)
             results = endpoint.send(requests, self._timeout_s)

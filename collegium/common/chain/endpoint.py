@@ -54,7 +54,7 @@ _RATE_LIMIT_MESSAGE = re.compile(
 )
 _BATCH_LIMIT_MESSAGE = re.compile(r"batch|response too large", re.I)
 
-Request = tuple[str, Sequence[object]]
+RpcRequest = tuple[str, Sequence[object]]
 """A JSON-RPC method and its parameters."""
 Value = TypeVar("Value")
 
@@ -114,7 +114,7 @@ class Endpoint:
         """The ``Date`` header of the last response as Unix time, or None if there was none."""
         return _parse_http_date(self._date)
 
-    def send(self, requests: Sequence[Request], timeout_s: float) -> list[Any]:
+    def send(self, requests: Sequence[RpcRequest], timeout_s: float) -> list[Any]:
         """Send as many of the requests as the endpoint accepts in one batch, and at least the first.
 
         If the endpoint has no pending block, the latest block is used instead.
@@ -142,7 +142,7 @@ class Endpoint:
             self.supports_pending.record(False)
         return results
 
-    def _send_largest_batch(self, requests: Sequence[Request], timeout_s: float) -> list[Any]:
+    def _send_largest_batch(self, requests: Sequence[RpcRequest], timeout_s: float) -> list[Any]:
         if time.monotonic() < self._blocked_until_s:
             raise self._quota_error()
         count = len(requests)
@@ -164,7 +164,7 @@ class Endpoint:
             self._rate_limit_count = 0
             return results
 
-    def _exchange(self, requests: Sequence[Request], timeout_s: float) -> list[Any]:
+    def _exchange(self, requests: Sequence[RpcRequest], timeout_s: float) -> list[Any]:
         """Send one batch. Raises ``RpcRejectedError`` if it is rejected as a whole."""
         payload = [
             {"jsonrpc": "2.0", "id": number, "method": method, "params": parameters}
@@ -276,7 +276,7 @@ class Endpoint:
         )
 
 
-def _without_pending(request: Request) -> Request:
+def _without_pending(request: RpcRequest) -> RpcRequest:
     method, parameters = request
     if method == "eth_estimateGas":
         # Some endpoints accept no block parameter for this method.

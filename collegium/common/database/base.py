@@ -25,7 +25,7 @@ class BaseUnits(TypeDecorator[int]):
         return None if value is None else int(value)
 
 
-Address = String(42)
+AddressColumn = String(42)
 DigestText = String(66)
 # SQLite auto-increments only columns of type INTEGER.
 RowNumber = BigInteger().with_variant(Integer, "sqlite")

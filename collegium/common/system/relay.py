@@ -17,7 +17,7 @@ _MAX_CONNECTIONS = 256
 _CHUNK_BYTES = 1 << 18
 _ACCEPT_BACKOFF_S = 0.1
 
-Handler = Callable[[socket.socket], None]
+ConnectionHandler = Callable[[socket.socket], None]
 
 
 def listen_on_loopback() -> socket.socket:
@@ -30,7 +30,7 @@ def listen_on_loopback() -> socket.socket:
 
 @contextmanager
 def serve_connections(
-    listener: socket.socket, handle: Handler, expected: int = 0, *, token: bytes = b""
+    listener: socket.socket, handle: ConnectionHandler, expected: int = 0, *, token: bytes = b""
 ) -> Iterator[int]:
     """Handle each connection in its own thread, and yield the port. Afterwards, close them and wait.
 
@@ -89,7 +89,7 @@ def serve_connections(
 
 
 @contextmanager
-def serve_sandbox(handle: Handler) -> Iterator[str]:
+def serve_sandbox(handle: ConnectionHandler) -> Iterator[str]:
     """Serve local clients that know a new token; yield the ``PORT:TOKEN`` for `connect_to_supervisor`."""
     token = secrets.token_hex(32)
     with serve_connections(listen_on_loopback(), handle, token=token.encode()) as port:

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-Json = dict[str, Any]
+_Json = dict[str, Any]
 
 _DIGEST = "0x9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08"
 _ACCOUNT = "0x5aAeb6053F3E94C9b9A09f33669435E7Ef1BeAed"
@@ -66,10 +66,10 @@ _BY_PATTERN = {
 class Examples:
     """Builds examples from JSON schemas, resolving references in `schemas`."""
 
-    def __init__(self, schemas: Json) -> None:
+    def __init__(self, schemas: _Json) -> None:
         self._schemas = schemas
 
-    def build(self, schema: Json, name: str) -> Any:
+    def build(self, schema: _Json, name: str) -> Any:
         """Return an example value for a schema, using a realistic one if the field's `name` is known."""
         schema = self._resolved(schema)
         for given in ("example", "const", "default"):
@@ -88,7 +88,7 @@ class Examples:
         fitting = [value for value in known if _fits(value, schema)]
         return fitting[0] if fitting else self._made(schema, name)
 
-    def _resolved(self, schema: Json) -> Json:
+    def _resolved(self, schema: _Json) -> _Json:
         if "$ref" in schema:
             return self._resolved(self._schemas[schema["$ref"].rpartition("/")[2]])
         alternatives = schema.get("anyOf") or schema.get("oneOf") or schema.get("allOf")
@@ -100,7 +100,7 @@ class Examples:
             return self._resolved(first) | rest | ({"nullable": True} if may_be_null else {})
         return schema
 
-    def _made(self, schema: Json, name: str) -> Any:
+    def _made(self, schema: _Json, name: str) -> Any:
         match schema.get("type"):
             case "object":
                 made = {key: self.build(each, key) for key, each in schema.get("properties", {}).items()}
@@ -121,7 +121,7 @@ class Examples:
         return "text"
 
 
-def _fits(value: Any, schema: Json) -> bool:
+def _fits(value: Any, schema: _Json) -> bool:
     if value is None:
         return bool(schema.get("nullable"))
     kinds = {str: "string", int: "integer", float: "number", list: "array", dict: "object"}

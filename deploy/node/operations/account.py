@@ -33,7 +33,7 @@ from tier_global.node.hub_link import request_token
 
 _NEXT_KEY_FILE = "next.key"
 
-Account = Annotated[str, LocalOnly("An account's address.")]
+_Account = Annotated[str, LocalOnly("An account's address.")]
 
 
 class HubToken(BaseModel):
@@ -148,7 +148,7 @@ def get_group(node: NodeInstallation) -> Group:
 def consent_to_member(
     node: NodeInstallation,
     owner: GroupOwner,
-    member: Account,
+    member: _Account,
     signer: Annotated[
         str | None, LocalOnly("The address of that node's signing key. Default: its account.")
     ] = None,
@@ -167,7 +167,7 @@ def consent_to_member(
 @Operation(
     route=None, command="group --payee PAYEE", audit="set the group's payee to {payee}", output=_format_group
 )
-def set_payee(node: NodeInstallation, owner: GroupOwner, payee: Account) -> Group:
+def set_payee(node: NodeInstallation, owner: GroupOwner, payee: _Account) -> Group:
     """Send your group's payouts, including unclaimed ones, to this account."""
     return owner.send(node, PayeeChange, {"payee": payee})
 
@@ -178,6 +178,6 @@ def set_payee(node: NodeInstallation, owner: GroupOwner, payee: Account) -> Grou
     audit="transfer the group to {successor}",
     output=_format_group,
 )
-def transfer_group(node: NodeInstallation, owner: GroupOwner, successor: Account) -> Group:
+def transfer_group(node: NodeInstallation, owner: GroupOwner, successor: _Account) -> Group:
     """Hand your group and its payouts to this account, another of its nodes. Only that can undo it."""
     return owner.send(node, OwnerChange, {"owner": successor})

@@ -18,8 +18,8 @@ from tier_global.node.hub_link import connect_hub
 
 OWNER_KEY_HELP = "Key file of the node's own account, if that differs from the signing key."
 
-TaskNumber = Annotated[int, Field(ge=1, le=MAX_SAFE_INTEGER)]
-TaskId = Annotated[TaskNumber, InUrl("The task's ID on chain.")]
+SafeTaskNumber = Annotated[int, Field(ge=1, le=MAX_SAFE_INTEGER)]
+TaskId = Annotated[SafeTaskNumber, InUrl("The task's ID on chain.")]
 OwnerKey = Annotated[SigningKey | None, LocalOnly(OWNER_KEY_HELP, flag="--owner-key-file", read=read_key)]
 PAYER_KEY = LocalOnly(
     "Key file of any account that pays the gas, to bypass the hub.", flag="--payer-key-file", read=read_key

@@ -28,7 +28,7 @@ from contracts.api.withdrawals import WithdrawalResponse
 from contracts.audit.hash_chain import MAX_SAFE_INTEGER
 from contracts.validation.results import VALIDATION_FILE, Validation
 from deploy.node.node import NodeInstallation
-from deploy.node.operations.inputs import TaskId, TaskNumber
+from deploy.node.operations.inputs import SafeTaskNumber, TaskId
 from tier_global.node import withdrawal
 from tier_global.node.config import NodeConfig
 from tier_global.node.factory import connect_chain
@@ -201,7 +201,7 @@ def report_withdrawal(
     ],
     records: Annotated[StrictInteger, Field(ge=1, le=MAX_SAFE_INTEGER), InBody("How many were withdrawn.")],
     task: Annotated[
-        TaskNumber | None, InUrl("The task's ID, if several tasks have that spec.", has_option=False)
+        SafeTaskNumber | None, InUrl("The task's ID, if several tasks have that spec.", has_option=False)
     ] = None,
 ) -> WithdrawalResponse:
     """Pass a hospital's notice of withdrawn records on to the hub, and list the affected models."""

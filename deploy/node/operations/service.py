@@ -9,7 +9,7 @@ from collegium.common.machine.operations.commands import Notify
 from collegium.common.machine.operations.declaration import Deferred, InUrl, Operation
 from collegium.common.system.checks import DoctorReport, all_pass
 from deploy.node.node import NodeInstallation
-from deploy.node.operations.inputs import TaskNumber
+from deploy.node.operations.inputs import SafeTaskNumber
 from tier_global.daemon.doctor import run_service_checks
 from tier_global.node.config import NodeConfig
 from tier_global.node.status import NodeStatus, read_status
@@ -56,7 +56,7 @@ def _check_node(
 @Operation(route="POST /v1/doctor", command="doctor", scope=Scope.OPERATE)
 def run_doctor(
     node: NodeInstallation,
-    task: Annotated[TaskNumber | None, InUrl("Also check that the hospitals can run this task.")] = None,
+    task: Annotated[SafeTaskNumber | None, InUrl("Also check that the hospitals can run this task.")] = None,
     notify: Notify = False,
 ) -> Deferred[DoctorReport]:
     """Check everything a round needs: keys, chain, hub, clock, certificates, disk, server, hospitals."""

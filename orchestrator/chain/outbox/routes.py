@@ -17,12 +17,12 @@ from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1/intents", tags=["ledger"], route_class=AuthenticatedRoute)
 
-StatusInQuery = Annotated[IntentStatus | None, Query(description="Return only intents with this status.")]
+_StatusFilter = Annotated[IntentStatus | None, Query(description="Return only intents with this status.")]
 
 
 @router.get("")
 def list_intents(
-    services: ServicesDep, paging: PagingDep, status: StatusInQuery = None, task: TaskInQuery = None
+    services: ServicesDep, paging: PagingDep, status: _StatusFilter = None, task: TaskInQuery = None
 ) -> ListPage[IntentResponse]:
     """List the hub's contract calls, newest first, optionally filtered by status or task."""
     before = paging.number(NEWEST)

@@ -5,7 +5,7 @@ from typing import Any
 from sqlalchemy import Index, LargeBinary, String, UniqueConstraint
 from sqlalchemy.orm import Mapped, mapped_column
 
-from collegium.common.database.base import Address, Base, BaseUnits, DigestText, RowNumber
+from collegium.common.database.base import AddressColumn, Base, BaseUnits, DigestText, RowNumber
 
 
 class IntentRow(Base):
@@ -27,13 +27,13 @@ class IntentRow(Base):
     kind: Mapped[str] = mapped_column(String(20))
     task: Mapped[int | None]
     round: Mapped[int | None]
-    node: Mapped[str | None] = mapped_column(Address)
+    node: Mapped[str | None] = mapped_column(AddressColumn)
     payload: Mapped[dict[str, Any]]
     status: Mapped[str] = mapped_column(String(10))
     attempts: Mapped[int]
     created_unix_s: Mapped[int]
     changed_unix_s: Mapped[int]
-    sender: Mapped[str | None] = mapped_column(Address)
+    sender: Mapped[str | None] = mapped_column(AddressColumn)
     nonce: Mapped[int | None]
     position: Mapped[int | None]
     transaction_hash: Mapped[str | None] = mapped_column(DigestText)
@@ -57,7 +57,7 @@ class TransactionRow(Base):
 
     id: Mapped[int] = mapped_column(RowNumber, primary_key=True)
     hash: Mapped[str] = mapped_column(DigestText)
-    sender: Mapped[str] = mapped_column(Address)
+    sender: Mapped[str] = mapped_column(AddressColumn)
     nonce: Mapped[int]
     raw: Mapped[bytes] = mapped_column(LargeBinary)
     max_wei: Mapped[int] = mapped_column(BaseUnits)

@@ -4,7 +4,7 @@ from collections.abc import Collection
 
 from sqlalchemy import ColumnElement, delete, func, select
 
-from collegium.common.database.base import Address
+from collegium.common.database.base import AddressColumn
 from orchestrator.chain.projection.tables import NameRow
 from orchestrator.database import Repository
 
@@ -20,8 +20,8 @@ class NameRepository(Repository):
 
     def names(self) -> dict[str, str]:
         """Return the names of all nodes, by address."""
-        found = self._read(func.length(NameRow.subject) == Address.length)
-        return {subject: name for subject, name in found.items() if len(subject) == Address.length}
+        found = self._read(func.length(NameRow.subject) == AddressColumn.length)
+        return {subject: name for subject, name in found.items() if len(subject) == AddressColumn.length}
 
     def get_names(self, subjects: Collection[str]) -> dict[str, str]:
         """Return the names of those node addresses and spec digests that have one."""

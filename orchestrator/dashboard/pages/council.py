@@ -7,7 +7,7 @@ from fastapi.responses import Response
 
 from collegium.common.web.errors import UnprocessableError
 from contracts.protocol.governance_actions import GovernanceActionFile
-from orchestrator.dashboard.context import Outcome, PageContextDep, PageRouter
+from orchestrator.dashboard.context import FormOutcome, PageContextDep, PageRouter
 from orchestrator.governance.council.routes import ActionInPath
 from orchestrator.governance.council.service import GovernanceActionService, load_actions
 from orchestrator.reports.overview import find_unsigned_actions
@@ -53,7 +53,7 @@ def download_action(digest: ActionInPath, ctx: PageContextDep) -> Response:
 def submit_signatures(digest: ActionInPath, ctx: PageContextDep) -> Response:
     """Add the signatures from an uploaded action file."""
 
-    def submit() -> Outcome:
+    def submit() -> FormOutcome:
         file = GovernanceActionFile.parse(ctx.form.get("file", ""))
         if file.action.digest != digest:
             raise UnprocessableError("this file contains a different governance action", code="other_action")

@@ -11,7 +11,7 @@ from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import Dismiss
 from contracts.protocol.invite import Invite
 from orchestrator.chain.projection.lookups import require_node
-from orchestrator.dashboard.context import Outcome, PageContext, PageContextDep, PageRouter
+from orchestrator.dashboard.context import FormOutcome, PageContext, PageContextDep, PageRouter
 from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.enrolment.routes import EnrolmentInPath, InviteRequest, RefusalRequest
 from orchestrator.governance.enrolment.service import EnrolmentService
@@ -106,7 +106,7 @@ def dismiss(node: NodeInPath, ctx: PageContextDep) -> Response:
         enrolment = consortium.unit.scalar(select(EnrolmentRecord.id).filter_by(node=node, status="approved"))
         name = consortium.name(node)
 
-    def draft() -> Outcome:
+    def draft() -> FormOutcome:
         if enrolment is None:
             return ctx.services[GovernanceActionService].draft_action(Dismiss(node=node))
         return ctx.services[EnrolmentService].end(enrolment)

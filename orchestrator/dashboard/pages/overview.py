@@ -16,7 +16,7 @@ from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import build_intent_response
 from orchestrator.dashboard.assets import missing_vendor_files
 from orchestrator.dashboard.context import PageContextDep, PageRouter
-from orchestrator.events.feed import Batch, EventFeed
+from orchestrator.events.feed import EventBatch, EventFeed
 from orchestrator.events.queries import StreamRepository
 from orchestrator.reports.overview import build_overview
 from orchestrator.rounds.responses import build_fault_response
@@ -94,7 +94,7 @@ async def follow(ctx: PageContextDep) -> Response:
     return ClosingStream(stream_changes(batches), {"X-Accel-Buffering": "no"}, "text/event-stream")
 
 
-async def stream_changes(batches: AsyncGenerator[Batch]) -> AsyncGenerator[str]:
+async def stream_changes(batches: AsyncGenerator[EventBatch]) -> AsyncGenerator[str]:
     """Yield one SSE message per batch of events, until the session ends or the client disconnects."""
     async with aclosing(batches):
         await anext(batches)

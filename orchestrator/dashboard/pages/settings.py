@@ -18,7 +18,7 @@ from orchestrator.web.access.permissions import require_recent_sign_in
 
 router = PageRouter()
 
-Number = Annotated[int, Path(ge=1, lt=1 << 63)]
+_Number = Annotated[int, Path(ge=1, lt=1 << 63)]
 After = Annotated[int, Query(ge=0, lt=1 << 63)]
 _USERS, _TOKENS = "/settings/users", "/settings/tokens"
 _ROWS = 50
@@ -54,7 +54,7 @@ def create_user(ctx: PageContextDep) -> Response:
 
 
 @router.form(_USERS + "/{user}/link", "create_user_link")
-def create_user_link(user: Number, ctx: PageContextDep) -> Response:
+def create_user_link(user: _Number, ctx: PageContextDep) -> Response:
     """Create a new sign-in link, for example for a user who has lost a passkey."""
     _require_fresh(ctx)
     found = ctx.services[UserService].get(user)
@@ -62,7 +62,7 @@ def create_user_link(user: Number, ctx: PageContextDep) -> Response:
 
 
 @router.form(_USERS + "/{user}/removal", "delete_user")
-def delete_user(user: Number, ctx: PageContextDep) -> Response:
+def delete_user(user: _Number, ctx: PageContextDep) -> Response:
     """Ask for confirmation on GET; on POST, remove the user and revoke their credentials."""
     users = ctx.services[UserService]
     return ctx.confirm(
@@ -71,7 +71,7 @@ def delete_user(user: Number, ctx: PageContextDep) -> Response:
 
 
 @router.form(_USERS + "/{user}/passkeys/{passkey}/removal", "remove_passkey")
-def remove_passkey(user: Number, passkey: Number, ctx: PageContextDep) -> Response:
+def remove_passkey(user: _Number, passkey: _Number, ctx: PageContextDep) -> Response:
     """Remove a passkey. Users may remove their own; admins may remove anyone's."""
     users, back = ctx.services[UserService], "/account" if ctx.session.user == user else _USERS
     return ctx.confirm("remove-passkey", back, lambda: users.remove_passkey(ctx.session, user, passkey))
@@ -127,7 +127,7 @@ def create_token(ctx: PageContextDep) -> Response:
 
 
 @router.form(_TOKENS + "/{token}/rotation", "rotate_token")
-def rotate_token(token: Number, ctx: PageContextDep) -> Response:
+def rotate_token(token: _Number, ctx: PageContextDep) -> Response:
     """Replace an API token's secret and show the new one once."""
     _require_fresh(ctx)
     return ctx.confirm(
@@ -136,7 +136,7 @@ def rotate_token(token: Number, ctx: PageContextDep) -> Response:
 
 
 @router.form(_TOKENS + "/{token}/removal", "revoke_token")
-def revoke_token(token: Number, ctx: PageContextDep) -> Response:
+def revoke_token(token: _Number, ctx: PageContextDep) -> Response:
     """Revoke an API token immediately."""
     return ctx.confirm("revoke", _TOKENS, lambda: ctx.services[TokenService].revoke(ctx.session, token))
 

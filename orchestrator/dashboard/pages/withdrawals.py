@@ -11,7 +11,7 @@ from orchestrator.governance.members.withdrawals import WithdrawalService, load_
 
 router = PageRouter("/withdrawals")
 
-Number = Annotated[int, Path(ge=1, lt=1 << 63)]
+_Number = Annotated[int, Path(ge=1, lt=1 << 63)]
 
 
 @router.form("/new", "report_withdrawal")
@@ -31,7 +31,7 @@ def report_withdrawal(ctx: PageContextDep) -> Response:
 
 
 @router.get("/{number}", name="get_withdrawal")
-def show_withdrawal(number: Number, ctx: PageContextDep) -> Response:
+def show_withdrawal(number: _Number, ctx: PageContextDep) -> Response:
     """Show the models that a patient's withdrawal of consent affects, and how the consortium responded."""
     with ctx.read_consortium() as consortium:
         found = load_withdrawal(consortium.unit, number, ctx.session.node)
@@ -39,7 +39,7 @@ def show_withdrawal(number: Number, ctx: PageContextDep) -> Response:
 
 
 @router.form("/{number}/remedy", "record_remedy")
-def record_remedy(number: Number, ctx: PageContextDep) -> Response:
+def record_remedy(number: _Number, ctx: PageContextDep) -> Response:
     """Record how the consortium responded to a patient's withdrawal of consent."""
 
     def perform() -> str:

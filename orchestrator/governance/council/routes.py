@@ -26,7 +26,7 @@ from contracts.protocol.messages import Address
 from contracts.protocol.terms import Terms
 from orchestrator.artifacts.checks import load_spec
 from orchestrator.governance.council.service import GovernanceActionService, load_actions
-from orchestrator.web.authorization import AuthenticatedRoute, Caller
+from orchestrator.web.authorization import AuthenticatedRoute, CurrentPrincipal
 from orchestrator.web.bodies import Body
 from orchestrator.web.paths import TaskInPath
 from orchestrator.web.services import ServicesDep
@@ -75,7 +75,7 @@ def list_actions(
 
 @router.post("/governance-actions", status_code=HTTPStatus.ACCEPTED)
 def submit_action(
-    file: GovernanceActionFile, services: ServicesDep, caller: Caller
+    file: GovernanceActionFile, services: ServicesDep, caller: CurrentPrincipal
 ) -> GovernanceActionResponse:
     """Submit a governance action file and merge its signatures. Only an admin may submit an unsigned one."""
     return services[GovernanceActionService].submit(file, is_admin=caller.role == "admin")

@@ -16,7 +16,7 @@ from orchestrator.governance.drafts.service import DraftService
 from orchestrator.governance.members.policies import require_operator
 from orchestrator.tasks.lifecycle import load_template_parts, redact_part
 from orchestrator.tasks.queries import SpecRepository
-from orchestrator.web.authorization import AuthenticatedRoute, Caller
+from orchestrator.web.authorization import AuthenticatedRoute, CurrentPrincipal
 from orchestrator.web.paths import NodeInPath
 from orchestrator.web.services import ServicesDep
 
@@ -61,7 +61,7 @@ def report_statistics(
     digest: TaskTemplateInPath,
     statistics: DatasetStatistics,
     services: ServicesDep,
-    caller: Caller,
+    caller: CurrentPrincipal,
 ) -> StatisticsResponse:
     """Report how many records the operator's network has for a task template, replacing earlier counts."""
     require_operator(caller, node)
@@ -77,7 +77,7 @@ def list_statistics(digest: TaskTemplateInPath, services: ServicesDep) -> ListPa
 
 @router.get("/task-templates/{digest}/networks")
 def list_template_networks(
-    digest: TaskTemplateInPath, services: ServicesDep, caller: Caller
+    digest: TaskTemplateInPath, services: ServicesDep, caller: CurrentPrincipal
 ) -> ListPage[TaskPart]:
     """List which networks and hospitals have agreed or refused to count for a template. Not paginated."""
     with services.database.read() as unit:

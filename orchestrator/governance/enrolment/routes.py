@@ -11,7 +11,7 @@ from contracts.api.base import ListPage, StrictInteger
 from contracts.api.enrolment import EnrolmentDecisionResponse, EnrolmentResponse, InviteResponse
 from contracts.protocol.messages import Enrolment, NetworkName, Signature
 from orchestrator.governance.enrolment.service import EnrolmentService
-from orchestrator.web.authorization import AuthenticatedRoute, Caller, OpenRoute
+from orchestrator.web.authorization import AuthenticatedRoute, CurrentPrincipal, OpenRoute
 from orchestrator.web.bodies import Body, NoNullBytes
 from orchestrator.web.idempotency.handler import mark_no_store
 from orchestrator.web.services import ServicesDep
@@ -62,7 +62,7 @@ def enrol(request: EnrolmentRequest, services: ServicesDep) -> EnrolmentResponse
 
 
 @router.post("/invites", status_code=HTTPStatus.CREATED, dependencies=[Depends(mark_no_store)])
-def invite_network(request: InviteRequest, services: ServicesDep, caller: Caller) -> InviteResponse:
+def invite_network(request: InviteRequest, services: ServicesDep, caller: CurrentPrincipal) -> InviteResponse:
     """Create a single-use invite for a network."""
     return services[EnrolmentService].invite(caller, request.network, request.group, request.ttl_s)
 

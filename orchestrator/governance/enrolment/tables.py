@@ -6,7 +6,7 @@ from sqlalchemy import BigInteger, ForeignKey, String, Text
 from sqlalchemy.orm import Mapped, mapped_column
 
 from collegium.common.access.credentials import DerivedRecord
-from collegium.common.database.base import Address, DataclassTable, DigestText, RowNumber
+from collegium.common.database.base import AddressColumn, DataclassTable, DigestText, RowNumber
 from contracts.api.enrolment import EnrolmentStatus
 
 
@@ -16,7 +16,7 @@ class EnrolmentRecord(DataclassTable):
     __tablename__ = "enrolments"
 
     id: Mapped[int] = mapped_column(RowNumber, primary_key=True, init=False)
-    node: Mapped[str] = mapped_column(Address, index=True)
+    node: Mapped[str] = mapped_column(AddressColumn, index=True)
     group: Mapped[int] = mapped_column("group_number")
     statement: Mapped[dict[str, Any]]
     signature: Mapped[str] = mapped_column(Text)

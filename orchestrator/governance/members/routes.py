@@ -25,7 +25,7 @@ from orchestrator.chain.signatures import SignatureService
 from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.rounds.messages.service import MessageService
 from orchestrator.web.access import permissions
-from orchestrator.web.authorization import AuthenticatedRoute, Caller
+from orchestrator.web.authorization import AuthenticatedRoute, CurrentPrincipal
 from orchestrator.web.bodies import Body
 from orchestrator.web.paths import NodeInPath
 from orchestrator.web.services import ServicesDep
@@ -83,7 +83,7 @@ def get_node(node: NodeInPath, services: ServicesDep) -> NodeResponse:
 
 @router.post("/{node}/rotations", status_code=HTTPStatus.ACCEPTED)
 def rotate_signer(
-    node: NodeInPath, call: RelayRotation, services: ServicesDep, caller: Caller
+    node: NodeInPath, call: RelayRotation, services: ServicesDep, caller: CurrentPrincipal
 ) -> IntentResponse:
     """Relay the rotation of a node's signing key to the chain."""
     permissions.require_node(caller, node)

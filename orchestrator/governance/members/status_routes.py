@@ -19,7 +19,7 @@ from orchestrator.governance.members.policies import PolicyService, find_current
 from orchestrator.governance.members.status import NO_STATUS, StatusService, load_egress, load_statuses
 from orchestrator.governance.members.tables import PolicyVersion
 from orchestrator.web.access import permissions
-from orchestrator.web.authorization import AuthenticatedRoute, Caller, LargeBodyRoute
+from orchestrator.web.authorization import AuthenticatedRoute, CurrentPrincipal, LargeBodyRoute
 from orchestrator.web.bodies import Body
 from orchestrator.web.paths import NodeInPath
 from orchestrator.web.services import ServicesDep
@@ -35,7 +35,7 @@ class PolicyRequest(Body):
 
 
 @contextmanager
-def _read_network(services: ServicesDep, caller: Caller, node: str) -> Iterator[UnitOfWork]:
+def _read_network(services: ServicesDep, caller: CurrentPrincipal, node: str) -> Iterator[UnitOfWork]:
     """Open a read transaction, unless the node is unknown or the caller operates another network."""
     permissions.require_node(caller, node)
     with services.database.read() as unit:
@@ -44,7 +44,7 @@ def _read_network(services: ServicesDep, caller: Caller, node: str) -> Iterator[
 
 
 @router.get("/sites")
-def list_sites(node: NodeInPath, services: ServicesDep, caller: Caller) -> NetworkStatusResponse:
+def list_sites(node: NodeInPath, services: ServicesDep, caller: CurrentPrincipal) -> NetworkStatusResponse:
     """List a network's sites and their problems. Operators can read only their own network."""
     with _read_network(services, caller, node) as unit:
         return load_statuses(unit, node).get(node, NO_STATUS)
@@ -52,7 +52,7 @@ def list_sites(node: NodeInPath, services: ServicesDep, caller: Caller) -> Netwo
 
 @report_router.put("/sites")
 def report_sites(
-    node: NodeInPath, request: NetworkStatus, services: ServicesDep, caller: Caller
+    node: NodeInPath, request: NetworkStatus, services: ServicesDep, caller: CurrentPrincipal
 ) -> NetworkStatusResponse:
     """Report the status of the sites and tasks in the operator's own network, replacing the previous report.
 
@@ -63,7 +63,7 @@ def report_sites(
 
 @router.get("/egress")
 def list_egress(
-    node: NodeInPath, services: ServicesDep, caller: Caller, paging: PagingDep
+    node: NodeInPath, services: ServicesDep, caller: CurrentPrincipal, paging: PagingDep
 ) -> ListPage[SiteEgressResponse]:
     """List the summaries in which a network's hospitals report what data has left them.
 
@@ -80,14 +80,16 @@ def report_egress(
     site: Annotated[Name, Path(description="a site that the network has reported")],
     request: EgressSummary,
     services: ServicesDep,
-    caller: Caller,
+    caller: CurrentPrincipal,
 ) -> SiteEgressResponse:
     """Replace the summary of what data has left one hospital in the operator's own network."""
     return services[StatusService].report_egress(caller, node, site, request)
 
 
 @router.get("/policy")
-def get_policy(node: NodeInPath, response: Response, services: ServicesDep, caller: Caller) -> PolicyResponse:
+def get_policy(
+    node: NodeInPath, response: Response, services: ServicesDep, caller: CurrentPrincipal
+) -> PolicyResponse:
     """Get a network's current policy."""
     with _read_network(services, caller, node) as unit:
         if (policy := find_current_policy(unit, node)) is None:
@@ -102,7 +104,7 @@ def publish_policy(
     request: PolicyRequest,
     response: Response,
     services: ServicesDep,
-    caller: Caller,
+    caller: CurrentPrincipal,
     expected: ExpectedVersions,
 ) -> PolicyResponse:
     """Publish a new version of the operator's own network policy. Earlier versions stay readable."""
@@ -113,7 +115,7 @@ def publish_policy(
 
 @router.get("/policy/versions")
 def list_policies(
-    node: NodeInPath, services: ServicesDep, caller: Caller, paging: PagingDep
+    node: NodeInPath, services: ServicesDep, caller: CurrentPrincipal, paging: PagingDep
 ) -> ListPage[PolicyResponse]:
     """List all versions of a network's policy, oldest first."""
     query, after = select(PolicyVersion).filter_by(node=node), paging.after(int)

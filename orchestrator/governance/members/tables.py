@@ -6,7 +6,7 @@ from typing import Any
 from sqlalchemy import JSON, String, Text
 from sqlalchemy.orm import Mapped, mapped_column
 
-from collegium.common.database.base import Address, DataclassTable, DigestText, RowNumber
+from collegium.common.database.base import AddressColumn, DataclassTable, DigestText, RowNumber
 from contracts.api.status import SiteProblem
 from contracts.api.withdrawals import Remedy
 
@@ -17,7 +17,7 @@ class Contact(DataclassTable):
     __tablename__ = "contacts"
     is_state = False
 
-    node: Mapped[str] = mapped_column(Address, primary_key=True)
+    node: Mapped[str] = mapped_column(AddressColumn, primary_key=True)
     last_contact_unix_s: Mapped[int]
     certificate_expires_unix_s: Mapped[int | None]
     jobs: Mapped[list[dict[str, Any]]] = mapped_column(JSON, default_factory=list)
@@ -30,7 +30,7 @@ class ReportedSite(DataclassTable):
 
     __tablename__ = "sites"
 
-    node: Mapped[str] = mapped_column(Address, primary_key=True)
+    node: Mapped[str] = mapped_column(AddressColumn, primary_key=True)
     name: Mapped[str] = mapped_column(String(100), primary_key=True)
     problem: Mapped[SiteProblem | None] = mapped_column(String(20))
     since_unix_s: Mapped[int]
@@ -46,7 +46,7 @@ class Withdrawal(DataclassTable):
     __tablename__ = "withdrawals"
 
     id: Mapped[int] = mapped_column(RowNumber, primary_key=True, init=False)
-    node: Mapped[str] = mapped_column(Address, index=True)
+    node: Mapped[str] = mapped_column(AddressColumn, index=True)
     task: Mapped[int]
     first_round: Mapped[int]
     records: Mapped[int]
@@ -62,7 +62,7 @@ class PolicyVersion(DataclassTable):
 
     __tablename__ = "policies"
 
-    node: Mapped[str] = mapped_column(Address, primary_key=True)
+    node: Mapped[str] = mapped_column(AddressColumn, primary_key=True)
     version: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
     digest: Mapped[str] = mapped_column(DigestText)
     canonical: Mapped[str] = mapped_column(Text)

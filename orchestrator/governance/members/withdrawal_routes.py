@@ -19,7 +19,7 @@ from orchestrator.governance.members.withdrawals import (
     build_withdrawal_responses,
     load_withdrawal,
 )
-from orchestrator.web.authorization import AuthenticatedRoute, Caller
+from orchestrator.web.authorization import AuthenticatedRoute, CurrentPrincipal
 from orchestrator.web.bodies import Body, NoNullBytes
 from orchestrator.web.paths import NodeInPath, TaskInPath
 from orchestrator.web.services import ServicesDep
@@ -56,7 +56,7 @@ class RemedyRequest(Body):
 
 @router.post("/nodes/{node}/withdrawals", status_code=HTTPStatus.CREATED)
 def report_withdrawal(
-    node: NodeInPath, request: WithdrawalRequest, services: ServicesDep, caller: Caller
+    node: NodeInPath, request: WithdrawalRequest, services: ServicesDep, caller: CurrentPrincipal
 ) -> WithdrawalResponse:
     """Report that patients of the operator's network withdrew consent. The response lists affected models."""
     return services[WithdrawalService].report(caller, node, **request.model_dump())
@@ -64,7 +64,7 @@ def report_withdrawal(
 
 @router.get("/withdrawals")
 def list_withdrawals(
-    services: ServicesDep, caller: Caller, paging: PagingDep
+    services: ServicesDep, caller: CurrentPrincipal, paging: PagingDep
 ) -> ListPage[WithdrawalResponse]:
     """List reports that patients withdrew consent, oldest first. Operators see only their own network's."""
     query = select(Withdrawal).filter_by(**({} if caller.node is None else {"node": caller.node}))
@@ -74,7 +74,9 @@ def list_withdrawals(
 
 
 @router.get("/withdrawals/{withdrawal}")
-def get_withdrawal(withdrawal: _InPath, services: ServicesDep, caller: Caller) -> WithdrawalResponse:
+def get_withdrawal(
+    withdrawal: _InPath, services: ServicesDep, caller: CurrentPrincipal
+) -> WithdrawalResponse:
     """Get a report that patients withdrew consent, with the models that it currently affects."""
     with services.database.read() as unit:
         return load_withdrawal(unit, withdrawal, caller.node)

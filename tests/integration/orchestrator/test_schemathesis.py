@@ -102,7 +102,7 @@ def _close_rig() -> Iterator[None]:
 
         async def follow(
             self: feed.EventFeed, after_id: int, principal: Principal
-        ) -> AsyncIterator[feed.Batch]:
+        ) -> AsyncIterator[feed.EventBatch]:
             batches = endless(self, after_id, principal)
             async for batch in batches:
                 yield batch

@@ -15,7 +15,7 @@ from contracts.sanitize import MAX_LOGGED_CHARACTERS, describe_validation_error
 from tests.support.global_sim import Sim, SimMailbox
 from tier_global.coordinator.mailbox import RequestOutcome
 from tier_global.logs import SanitizingFormatter
-from tier_global.rounds.exchange import IdentifyReply, RefusalReply, Reply, TrainReply
+from tier_global.rounds.exchange import IdentifyReply, RefusalReply, RoundReply, TrainReply
 
 MEGABYTE = 1_000_000
 DIGEST = sha256_digest(b"")
@@ -81,7 +81,7 @@ def test_refusal_cannot_forge_log_lines() -> None:
 def test_errors_do_not_echo_the_reply() -> None:
     for fields in ({"stage": "x" * MEGABYTE}, {"stage": "refusal", "y" * MEGABYTE: 1}):
         with pytest.raises(ValidationError) as error:
-            TypeAdapter(Reply).validate_python(fields)
+            TypeAdapter(RoundReply).validate_python(fields)
         assert len(describe_validation_error(error.value)) <= 300
 
 

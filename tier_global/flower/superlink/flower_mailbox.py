@@ -18,7 +18,7 @@ from tier_global.coordinator.mailbox import RequestOutcome
 from tier_global.errors import MalformedMessageError
 from tier_global.flower.patches.reply_fetcher import ReplySource
 from tier_global.flower.wire import decode_reply, encode
-from tier_global.rounds.exchange import IdentifyRequest, Request
+from tier_global.rounds.exchange import IdentifyRequest, RoundRequest
 from tier_global.rounds.stages import Stage
 
 PROBE_AFTER_S = 30.0
@@ -59,7 +59,7 @@ class FlowerMailbox:
         """Return the registered name (a node address, or "") of each connected SuperNode, by its ID."""
         return {node.node_id: node.name for node in self._grid.get_nodes()}
 
-    def send(self, request: Request, to: int) -> str | None:
+    def send(self, request: RoundRequest, to: int) -> str | None:
         """Send a request to the SuperNode with ID ``to``; return the message ID, or None on failure."""
         return self._send(request, to, is_probe=False)
 
@@ -101,7 +101,7 @@ class FlowerMailbox:
                 request = IdentifyRequest(task=sent.task, round=sent.round, challenge=challenge)
                 self._send(request, node_id, is_probe=True)
 
-    def _send(self, request: Request, to: int, *, is_probe: bool) -> str | None:
+    def _send(self, request: RoundRequest, to: int, *, is_probe: bool) -> str | None:
         message_type = _MESSAGE_TYPE.get(Stage(request.stage), MessageType.QUERY)
         message = Message(encode(request), dst_node_id=to, message_type=message_type)
         message_id: str | None = next(iter(self._grid.push_messages([message])), None)

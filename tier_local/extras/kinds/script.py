@@ -25,7 +25,7 @@ from torch import Tensor, nn
 
 from contracts.spec_model import SpecModel
 from contracts.task.data import ModuleData
-from contracts.task.defaults import Settings
+from contracts.task.defaults import DraftSettings
 from tier_local.common.errors import InvalidInputError
 from tier_local.extras.kinds.images import IMAGE_COLUMNS, ImageClassification, ImageOptions
 from tier_local.learning.data.cells import parse_number
@@ -184,7 +184,7 @@ def select_readable(kind: AnyKind, records: Sequence[Record]) -> list[Record]:
 
 def adopt_model(
     kind: AnyKind, records: Sequence[Record], model: ScriptModel, inputs: Sequence[NDArray[Any]]
-) -> Settings:
+) -> DraftSettings:
     """Return the `data` keys that replace a built-in kind's model with a script's.
 
     Args:

@@ -22,7 +22,7 @@ from tier_local.learning.data.records import InvalidRecordError
 
 Texts = Sequence[Sequence[str]]
 """Each sampled patient's filled cells of one column: at most one in a table, and many in a series."""
-Entry = dict[str, Any]
+_Entry = dict[str, Any]
 """A `Column` as JSON data."""
 
 MISSING_WORDS = re.compile(
@@ -64,8 +64,8 @@ class Doubts:
 
 
 def propose_dictionary(
-    cells: Mapping[str, Texts], given: Mapping[str, Entry], doubts: Doubts, targets: Sequence[str]
-) -> dict[str, Entry]:
+    cells: Mapping[str, Texts], given: Mapping[str, _Entry], doubts: Doubts, targets: Sequence[str]
+) -> dict[str, _Entry]:
     """Return an entry for each column of numbers or of shared categories.
 
     Args:
@@ -124,7 +124,7 @@ def propose_dictionary(
     return {name: {key: x for key, x in each.items() if x not in ([], {})} for name, each in entries.items()}
 
 
-def parse_column(name: str, entry: Entry) -> Column:
+def parse_column(name: str, entry: _Entry) -> Column:
     """Validate an entry. Raises `InvalidInputError`."""
     try:
         return Column.model_validate_json(json.dumps(entry, default=str))
@@ -228,7 +228,7 @@ def _propose_categories(texts: Texts, missing: Sequence[str]) -> list[str]:
     return [] if is_mixed or 2 * others.total() > counts.total() else categories
 
 
-def _propose_notation(name: str, texts: Texts, own: Entry, doubts: Doubts) -> Entry:
+def _propose_notation(name: str, texts: Texts, own: _Entry, doubts: Doubts) -> _Entry:
     """Add a numeric column's unit, its separators and its words for a missing value."""
     entry, distinct = dict(own), {text for each in texts for text in each}
     numeric = set(filter(_is_numeric, distinct))
@@ -249,7 +249,7 @@ def _propose_notation(name: str, texts: Texts, own: Entry, doubts: Doubts) -> En
     return entry
 
 
-def _guess_separators(texts: Sequence[str]) -> Entry:
+def _guess_separators(texts: Sequence[str]) -> _Entry:
     with_comma = [text for text in texts if "," in text]
     is_grouped = all(re.fullmatch(r"-?[1-9][0-9]{0,2}(,[0-9]{3})+(\.[0-9]+)?", text) for text in with_comma)
     # Alone, 1,020 may be a specific gravity.
@@ -258,7 +258,7 @@ def _guess_separators(texts: Sequence[str]) -> Entry:
     return {"decimalChar": ","} | ({"groupChar": "."} if any("." in text for text in with_comma) else {})
 
 
-def _read_numbers(name: str, texts: Texts, entry: Entry) -> list[list[float]]:
+def _read_numbers(name: str, texts: Texts, entry: _Entry) -> list[list[float]]:
     convert = CellReader(name, parse_column(name, entry)).convert
     values = {text: convert(text) for text in {text for each in texts for text in each}}
     return [[values[text] for text in each if isinstance(values[text], int | float)] for each in texts]
@@ -278,7 +278,7 @@ def _propose_codes(
     return codes
 
 
-def _propose_ranges(name: str, numbers: Sequence[Sequence[float]], doubts: Doubts) -> Entry:
+def _propose_ranges(name: str, numbers: Sequence[Sequence[float]], doubts: Doubts) -> _Entry:
     """Return `constraints` and `typical`, from values that `MIN_PATIENTS` patients reach on either side."""
     if len(numbers) < 3 * MIN_PATIENTS:
         return {}
@@ -298,7 +298,7 @@ def _propose_ranges(name: str, numbers: Sequence[Sequence[float]], doubts: Doubt
     # A continuous quantity that reaches zero, such as a difference, may be negative elsewhere.
     is_unsigned = low > 0 or (low == 0 and all(x >= 0 and not x % 1 for x in distinct))
     minimum = 0 if is_unsigned else _round_down(low - margin, low - margin)
-    entry: Entry = {"constraints": {"minimum": minimum, "maximum": -_round_down(-maximum, maximum)}}
+    entry: _Entry = {"constraints": {"minimum": minimum, "maximum": -_round_down(-maximum, maximum)}}
     if len(distinct) <= _FEW_VALUES:
         return entry
     if is_zero_apart(Counter(ordered)):

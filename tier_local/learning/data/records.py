@@ -39,7 +39,7 @@ TEST_FILE = "test.jsonl"
 RECORD_FILES = (TRAINING_FILE, HELDOUT_FILE, TEST_FILE)
 MAX_RECORD_BYTES = 1 << 20
 
-Role = Literal["system", "user", "assistant"]
+MessageRole = Literal["system", "user", "assistant"]
 _Parsed = TypeVar("_Parsed")
 
 
@@ -50,7 +50,7 @@ class _Part(BaseModel):
 class Message(_Part):
     """One turn of a conversation."""
 
-    role: Role
+    role: MessageRole
     content: StrictStr
 
 

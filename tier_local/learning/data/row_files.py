@@ -31,12 +31,12 @@ from tier_local.learning.data.records import InvalidRecordError
 if TYPE_CHECKING:
     import pyarrow
 
-Compression = Literal["gzip", "bzip2", "xz", "zstd", "zip"]
+FileCompression = Literal["gzip", "bzip2", "xz", "zstd", "zip"]
 FileFormat = Literal[
     "JSON lines", "JSON array", "CSV", "Parquet", "Arrow", "Excel", "images", "SQL", "in memory"
 ]
 
-_COMPRESSION_MAGIC: Mapping[bytes, Compression] = {
+_COMPRESSION_MAGIC: Mapping[bytes, FileCompression] = {
     b"\x1f\x8b": "gzip",
     b"BZh": "bzip2",
     b"\xfd7zXZ\x00": "xz",
@@ -104,7 +104,7 @@ class RowFile:
 
     path: Path
     format: FileFormat
-    compression: Compression | None = None
+    compression: FileCompression | None = None
     encoding: str = "utf-8-sig"
     separator: str = ","
 
@@ -209,7 +209,7 @@ def _translate_errors(path: Path) -> Iterator[None]:
         raise InvalidInputError(f"cannot read {path}: {error.strerror or 'it is damaged'}") from error
 
 
-def _open_decompressed(path: Path, compression: Compression | None) -> IO[bytes]:
+def _open_decompressed(path: Path, compression: FileCompression | None) -> IO[bytes]:
     match compression:
         case None:
             return path.open("rb")
@@ -255,7 +255,7 @@ def _is_image_archive(path: Path) -> bool:
         return _IN_WORKBOOKS.isdisjoint(archive.namelist()) and has_images(archive)
 
 
-def _image_rows(path: Path, compression: Compression | None) -> Iterator[Row]:
+def _image_rows(path: Path, compression: FileCompression | None) -> Iterator[Row]:
     """Read one image, or Hugging Face's ImageFolder: `LABEL/FILE`, or `metadata.*` with a `file_name`."""
     if path.is_file() and compression != "zip":
         yield Row(1, {"image": _as_image_file(path)})
@@ -349,7 +349,7 @@ def _workbook_error(path: Path) -> InvalidInputError:
     )
 
 
-def _open_text(path: Path, compression: Compression | None, encoding: str) -> IO[str]:
+def _open_text(path: Path, compression: FileCompression | None, encoding: str) -> IO[str]:
     # Undecodable bytes become surrogates, so that they invalidate only their row.
     errors = "strict" if encoding.startswith(("utf-16", "utf-32")) else "surrogateescape"
     return io.TextIOWrapper(
@@ -357,7 +357,7 @@ def _open_text(path: Path, compression: Compression | None, encoding: str) -> IO
     )
 
 
-def _detect_encoding(path: Path, compression: Compression | None, start: bytes) -> str:
+def _detect_encoding(path: Path, compression: FileCompression | None, start: bytes) -> str:
     """Detect the text encoding: UTF-8, unless most non-ASCII bytes are invalid, as in Excel exports."""
     wide = json.detect_encoding(start)
     if not wide.startswith("utf-8"):

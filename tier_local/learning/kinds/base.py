@@ -17,7 +17,7 @@ from numpy.typing import NDArray
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.data import Data
-from contracts.task.defaults import Settings, get_setting
+from contracts.task.defaults import DraftSettings, get_setting
 from contracts.validation.statistics import MetricSums
 from tier_local.common.errors import InvalidInputError, is_out_of_memory, redact_error
 from tier_local.learning.data.layout import Layout
@@ -192,7 +192,7 @@ class DraftRequest:
         subgroups: The user's entries of `data.subgroups`. An empty one gets the sample's categories.
     """
 
-    settings: Settings
+    settings: DraftSettings
     files: Sequence[RowFile]
     columns: Mapping[str, str]
     model_folder: Path | None
@@ -247,7 +247,7 @@ class TaskKind(ModelLoader[ExampleT], RecordEncoder[ExampleT]):
 
     @classmethod
     @abstractmethod
-    def suggest(cls, request: DraftRequest) -> Settings:
+    def suggest(cls, request: DraftRequest) -> DraftSettings:
         """Return the keys of a `Draft` that follow from the data and the model. Raises `InvalidInputError`.
 
         They include `data`, `hospital_size`, `training.learning_rate` and the `columns` to remember. What

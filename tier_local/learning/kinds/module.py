@@ -30,7 +30,7 @@ from contracts.task import TaskSpec
 from contracts.task.adapter import Adapter, FullFineTuning
 from contracts.task.compatibility import Feature, find_conflict
 from contracts.task.data import ModuleData, get_label_shares
-from contracts.task.defaults import Settings, merge_settings
+from contracts.task.defaults import DraftSettings, merge_settings
 from contracts.task.draft import Draft
 from tier_local.common.devices import AttnImplementation, upload
 from tier_local.common.errors import (
@@ -282,7 +282,7 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
             raise InvalidInputError(f"{data.kind} takes one input column; name it with --column inputs=NAME")
 
     @classmethod
-    def suggest(cls, request: DraftRequest) -> Settings:
+    def suggest(cls, request: DraftRequest) -> DraftSettings:
         """Choose the columns and labels, `calibrate` the options, and try one backward pass."""
         return Drafter(cls, request.model_folder).suggest(request)
 
@@ -520,7 +520,7 @@ class Trial(BaseModel):
     baseline_nats: FiniteFloat = 0
     rejected: dict[str, int] = {}
 
-    def apply(self, settings: Settings) -> dict[str, Any]:
+    def apply(self, settings: DraftSettings) -> dict[str, Any]:
         """Return a draft's settings with the kind's choices."""
         data = settings["data"] | {"options": self.options}
         return merge_settings(settings, {"adapter": {"method": self.method}, "training": self.training}) | {
@@ -537,7 +537,7 @@ class Drafter:
     def __init__(self, kind: type[ModuleKind[Any]], model_folder: Path | None) -> None:
         self._kind, self._model_folder = kind, model_folder
 
-    def suggest(self, request: DraftRequest) -> Settings:
+    def suggest(self, request: DraftRequest) -> DraftSettings:
         """Return the settings that suit a sample of the data."""
         if request.freeze_a:
             raise InvalidInputError("--freeze-a is for causal language models")
@@ -566,7 +566,7 @@ class Drafter:
         """Return the usual names of the input and the target column, and whether the target is a label."""
         return self._kind.defaults.inputs, self._kind.defaults.target, issubclass(self._kind, Classifier)
 
-    def derive_options(self, section: Settings, rows: Sequence[Fields]) -> Fields:
+    def derive_options(self, section: DraftSettings, rows: Sequence[Fields]) -> Fields:
         """Check a draft's `data` section, and return the options that the kind derives from the rows."""
         self._kind.check_task(data := parse_data(section), self._model_folder)
         try:
@@ -575,7 +575,7 @@ class Drafter:
             raise InvalidInputError(f"the records do not fit {data.kind}: {error}") from None
 
     def try_sample(
-        self, settings: Settings, derived: Fields, rows: Sequence[Fields], *, is_private_scratch: bool
+        self, settings: DraftSettings, derived: Fields, rows: Sequence[Fields], *, is_private_scratch: bool
     ) -> Trial:
         """Set the kind up with the derived options and the user's, and run one backward pass on the rows."""
         options = {**(self._kind.defaults.private_options if is_private_scratch else {}), **derived}

@@ -5,7 +5,7 @@ from pathlib import Path
 from pkgutil import resolve_name
 
 from contracts.task.data import LANGUAGE_KINDS, Data, ModuleData
-from contracts.task.defaults import Settings
+from contracts.task.defaults import DraftSettings
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.records import Record
 from tier_local.learning.kinds.base import AnyKind, DraftRequest
@@ -53,7 +53,7 @@ def load_kind(
 
 def load_drafter(
     name: str, model_folder: Path | None, plugin: Plugin | None
-) -> Callable[[DraftRequest], Settings]:
+) -> Callable[[DraftRequest], DraftSettings]:
     """Return the function that suggests a kind's settings. A plugin's code runs in a sandboxed process.
 
     Raises:

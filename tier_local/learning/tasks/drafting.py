@@ -21,7 +21,7 @@ from contracts.task.communication import count_hospital_bytes, limit_inner_round
 from contracts.task.data import get_data_keys, is_builtin_kind
 from contracts.task.defaults import (
     PRIVATE_RATE_FACTOR,
-    Settings,
+    DraftSettings,
     limit_learning_rate,
     merge_settings,
 )
@@ -286,7 +286,7 @@ def _parse_subgroups(
 
 
 def _order_labels(
-    settings: Settings, positive: str | int | None, warn: Callable[[str], None]
+    settings: DraftSettings, positive: str | int | None, warn: Callable[[str], None]
 ) -> dict[str, Any]:
     """Make the user's positive label the second of two, or else warn of a guess."""
     labels, target = list(settings["data"].get("labels") or ()), settings["data"].get("target")
@@ -317,7 +317,7 @@ def _get_layout(start: SavedAdapter) -> dict[str, Any]:
     return data.model_dump(mode="json", include={*data.layout_keys}) | dictionary
 
 
-def _name_earlier_columns(layout: Settings, named: Mapping[str, object]) -> dict[str, str]:
+def _name_earlier_columns(layout: DraftSettings, named: Mapping[str, object]) -> dict[str, str]:
     """Return the columns that an earlier model reads, for the roles that the user has not named."""
     inputs = {"inputs": ",".join(layout["inputs"])} if layout["inputs"] else {}
     event = {"event": layout["event"]} if "event" in layout else {}
@@ -325,7 +325,7 @@ def _name_earlier_columns(layout: Settings, named: Mapping[str, object]) -> dict
 
 
 def _continue_from(
-    start: SavedAdapter, settings: Settings, warn: Callable[[str], None], *, freeze_a: bool
+    start: SavedAdapter, settings: DraftSettings, warn: Callable[[str], None], *, freeze_a: bool
 ) -> dict[str, Any]:
     """Replace the suggestions that an earlier adapter's weights depend on."""
     adapter = start.settings.model_dump(mode="json", exclude_defaults=True, exclude={"freeze_a"})
@@ -463,7 +463,7 @@ def _install(plugin: Path, cache: Path, progress: Callable[[str], None]) -> Plug
 
 
 def _add_privacy(
-    settings: Settings,
+    settings: DraftSettings,
     cache: Path,
     files: list[RowFile],
     epsilon: float,

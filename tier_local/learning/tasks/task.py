@@ -23,7 +23,7 @@ from contracts.protocol.terms import Terms
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.base_model import BaseModelSpec
 from contracts.task.data import is_builtin_kind
-from contracts.task.defaults import Settings, get_setting, merge_settings
+from contracts.task.defaults import DraftSettings, get_setting, merge_settings
 from contracts.task.draft import COMPUTED_KEYS, Draft
 from tier_local.common.errors import InvalidInputError, as_invalid_input
 from tier_local.common.files import DEFAULT_CACHE, make_output_folder, mmap_chunks, read_user_text
@@ -65,7 +65,7 @@ class Task:
         ```
     """
 
-    def __init__(self, settings: Settings, model_cache: str | Path = DEFAULT_CACHE) -> None:
+    def __init__(self, settings: DraftSettings, model_cache: str | Path = DEFAULT_CACHE) -> None:
         self.model_cache = Path(model_cache)
         self._kind: AnyKind | None = None
         with as_invalid_input(ProtocolError):

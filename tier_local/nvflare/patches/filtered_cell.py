@@ -65,7 +65,7 @@ from tier_local.nvflare.patches.message_rules import (
     REPLY_CHANNEL,
     STREAM_DATA,
     STREAM_ERROR,
-    Party,
+    CellRole,
     is_listed,
 )
 from tier_local.nvflare.patches.payload_checks import (
@@ -76,12 +76,15 @@ from tier_local.nvflare.patches.payload_checks import (
 )
 from tier_local.nvflare.patches.private_keys import skip_own_key_validation
 from tier_local.nvflare.patches.stream_overhead import reduce_stream_overhead
-from tier_local.nvflare.provisioning.kit import Kit, Role
+from tier_local.nvflare.provisioning.kit import Kit, KitRole
 
 _MAX_KINDS_LOGGED = 1000
 _MAX_REASON_CHARACTERS = 1000
 """Maximum length of a site's reason for failing an admin command."""
-_UNTRUSTED_PARTIES = {Role.SERVER: (Party.SITE, Party.SITE_JOB), Role.SITE: (Party.SERVER, Party.SERVER_JOB)}
+_UNTRUSTED_PARTIES = {
+    KitRole.SERVER: (CellRole.SITE, CellRole.SITE_JOB),
+    KitRole.SITE: (CellRole.SERVER, CellRole.SERVER_JOB),
+}
 """By the role of this process, the senders to which inbound limits apply."""
 
 _log = logging.getLogger(__name__)
@@ -205,7 +208,7 @@ def apply_patches(kit: Kit) -> None:
     patch(cell_module.Adapter, "call", "d616d2fe4027").replace(
         lambda adapter, *args, **kwargs: pending.read(adapter, *args, **kwargs)
     )
-    if kit.role is Role.SERVER:
+    if kit.role is KitRole.SERVER:
         from nvflare.private.fed.server.client_manager import ClientManager
 
         patch(ClientManager, "_set_client_props", "67797a8e503b").replace(

@@ -33,7 +33,7 @@ from nvflare.fuel.f3.streaming.stream_const import StreamHeaderKey
 
 from collegium.common.system.patching import patch
 from tier_local.nvflare.patches.message_filter import MessageRefusedError, get_chunk_sender, is_from
-from tier_local.nvflare.patches.message_rules import REPLY_CHANNEL, Party
+from tier_local.nvflare.patches.message_rules import REPLY_CHANNEL, CellRole
 
 MAX_MESSAGES = 16
 """Incomplete messages per peer. NVFlare has 128 threads in total; honest peers need two or three."""
@@ -68,7 +68,7 @@ class InboundLimiter:
         untrusted: The kinds of sender to which the limits apply.
     """
 
-    def __init__(self, untrusted: Collection[Party]) -> None:
+    def __init__(self, untrusted: Collection[CellRole]) -> None:
         self._untrusted = untrusted
         self._lock = threading.Lock()
         self._sizes_bytes: defaultdict[str, dict[_Key, int]] = defaultdict(dict)
@@ -136,7 +136,7 @@ class PendingRequestLimiter:
         untrusted: The kinds of sender to which the limit applies.
     """
 
-    def __init__(self, untrusted: Collection[Party]) -> None:
+    def __init__(self, untrusted: Collection[CellRole]) -> None:
         self._untrusted = untrusted
         self._lock = threading.Lock()
         self._pending: defaultdict[str, list[tuple[str, float]]] = defaultdict(list)

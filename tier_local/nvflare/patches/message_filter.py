@@ -28,7 +28,7 @@ from tier_local.nvflare.patches.message_rules import (
     STREAM_ACK,
     STREAM_DATA,
     STREAM_ERROR,
-    Party,
+    CellRole,
     may_send,
 )
 from tier_local.nvflare.provisioning.kit import NODE_NAME_MARKER
@@ -56,7 +56,7 @@ class _Cell:
     """A parsed cell name: `server`, `server.JOB`, `SITE`, `SITE.JOB` or `_admin_…`."""
 
     name: str
-    party: Party
+    party: CellRole
     job: str | None = None
 
     @classmethod
@@ -66,14 +66,14 @@ class _Cell:
             raise MessageRefusedError(f"{name!r} is not a valid cell name")
         job = jobs[0] if jobs else None
         if root.startswith(_NODE_PREFIX):
-            return cls(root, Party.NODE)
+            return cls(root, CellRole.NODE)
         if root == _SERVER:
-            return cls(root, Party.SERVER_JOB if job else Party.SERVER, job)
-        return cls(root, Party.SITE_JOB if job else Party.SITE, job)
+            return cls(root, CellRole.SERVER_JOB if job else CellRole.SERVER, job)
+        return cls(root, CellRole.SITE_JOB if job else CellRole.SITE, job)
 
     def belongs_to(self, peer_name: str, names: FederationNames) -> bool:
         """Return whether the peer with this certificate name may speak for this cell."""
-        if self.party is Party.NODE:
+        if self.party is CellRole.NODE:
             return NODE_NAME_MARKER in peer_name
         return peer_name == (names.server if self.name == _SERVER else self.name)
 
@@ -105,7 +105,9 @@ def check_message(
         raise MessageRefusedError(f"{peer_name} is not {endpoint}")
     if peer_name == names.own and endpoint == receiver.rpartition(".")[0]:
         pass  # forwarded by the parent process, which has checked the sender
-    elif not origin.belongs_to(peer_name, names) or (origin.party is Party.NODE and origin.name != endpoint):
+    elif not origin.belongs_to(peer_name, names) or (
+        origin.party is CellRole.NODE and origin.name != endpoint
+    ):
         raise MessageRefusedError(f"{peer_name} does not speak for {header(MessageHeaderKey.ORIGIN)}")
     elif peer_name != names.server and header(CellMessageHeaderKeys.CLIENT_NAME, peer_name) != peer_name:
         raise MessageRefusedError(f"{peer_name} signs as {header(CellMessageHeaderKeys.CLIENT_NAME)}")
@@ -172,7 +174,7 @@ def _unwrap_returned(origin: _Cell, sender: _Cell, message: Message) -> tuple[_C
     return lost, sent
 
 
-def is_from(message: Message, parties: Collection[Party]) -> bool:
+def is_from(message: Message, parties: Collection[CellRole]) -> bool:
     """Return whether an NVFlare message's sender has one of these roles, such as server or site.
 
     Trusts the message's headers, so call it only after `check_message`.
@@ -180,7 +182,7 @@ def is_from(message: Message, parties: Collection[Party]) -> bool:
     return _Cell.parse(message.get_header(MessageHeaderKey.ORIGIN)).party in parties
 
 
-def get_chunk_sender(message: Message, parties: Collection[Party]) -> str | None:
+def get_chunk_sender(message: Message, parties: Collection[CellRole]) -> str | None:
     """Return the name of the site or server that sent this chunk of a streamed NVFlare message.
 
     Returns None if the message is not such a chunk, or if its sender's role is not in `parties`.
@@ -193,12 +195,12 @@ def get_chunk_sender(message: Message, parties: Collection[Party]) -> str | None
 def get_job_site(sender: str) -> str | None:
     """Return the site's name from the NVFlare address of a site's job process (`SITE.JOB`), else None."""
     cell = _Cell.parse(sender)
-    return cell.name if cell.party is Party.SITE_JOB else None
+    return cell.name if cell.party is CellRole.SITE_JOB else None
 
 
 def is_admin_command_allowed(sender: str, command: str) -> bool:
     """Return whether the allowlist lets the NVFlare endpoint `sender` send this admin command to a site."""
-    return may_send(_Cell.parse(sender).party, Party.SITE, ADMIN_CHANNEL, command)
+    return may_send(_Cell.parse(sender).party, CellRole.SITE, ADMIN_CHANNEL, command)
 
 
 def _check_stream_receipt(origin: _Cell, sender: _Cell, topic: str, message: Message) -> None:

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 
-class Party(StrEnum):
+class CellRole(StrEnum):
     """The role of a cell (an NVFlare messaging endpoint) in its federation."""
 
     SERVER = "server"
@@ -24,28 +24,33 @@ class Party(StrEnum):
     NODE = "node"
 
 
-Route = tuple[Party, Party]
+Route = tuple[CellRole, CellRole]
 """A sender and a receiver."""
 
-_SITE_TO_SERVER: Route = (Party.SITE, Party.SERVER)
-_NODE_TO_SERVER: Route = (Party.NODE, Party.SERVER)
-_SERVER_TO_SITE: Route = (Party.SERVER, Party.SITE)
-_SITE_TO_OWN_JOB: Route = (Party.SITE, Party.SITE_JOB)
-_OWN_JOB_TO_SITE: Route = (Party.SITE_JOB, Party.SITE)
-_SERVER_TO_OWN_JOB: Route = (Party.SERVER, Party.SERVER_JOB)
-_OWN_JOB_TO_SERVER: Route = (Party.SERVER_JOB, Party.SERVER)
-_SITE_JOB_TO_SERVER_JOB: Route = (Party.SITE_JOB, Party.SERVER_JOB)
-_SERVER_JOB_TO_SITE_JOB: Route = (Party.SERVER_JOB, Party.SITE_JOB)
+_SITE_TO_SERVER: Route = (CellRole.SITE, CellRole.SERVER)
+_NODE_TO_SERVER: Route = (CellRole.NODE, CellRole.SERVER)
+_SERVER_TO_SITE: Route = (CellRole.SERVER, CellRole.SITE)
+_SITE_TO_OWN_JOB: Route = (CellRole.SITE, CellRole.SITE_JOB)
+_OWN_JOB_TO_SITE: Route = (CellRole.SITE_JOB, CellRole.SITE)
+_SERVER_TO_OWN_JOB: Route = (CellRole.SERVER, CellRole.SERVER_JOB)
+_OWN_JOB_TO_SERVER: Route = (CellRole.SERVER_JOB, CellRole.SERVER)
+_SITE_JOB_TO_SERVER_JOB: Route = (CellRole.SITE_JOB, CellRole.SERVER_JOB)
+_SERVER_JOB_TO_SITE_JOB: Route = (CellRole.SERVER_JOB, CellRole.SITE_JOB)
 _STREAMS = (
-    *(_SITE_JOB_TO_SERVER_JOB, _SERVER_JOB_TO_SITE_JOB, _NODE_TO_SERVER, (Party.SERVER, Party.NODE)),
+    *(_SITE_JOB_TO_SERVER_JOB, _SERVER_JOB_TO_SITE_JOB, _NODE_TO_SERVER, (CellRole.SERVER, CellRole.NODE)),
     *(_SERVER_TO_OWN_JOB, _OWN_JOB_TO_SERVER),
 )
-_UNDELIVERED = (*_STREAMS, _SITE_TO_OWN_JOB, (Party.SITE, Party.SERVER_JOB), (Party.SERVER, Party.SITE_JOB))
+_UNDELIVERED = (
+    *_STREAMS,
+    _SITE_TO_OWN_JOB,
+    (CellRole.SITE, CellRole.SERVER_JOB),
+    (CellRole.SERVER, CellRole.SITE_JOB),
+)
 """A parent process also reports failed deliveries: for its job, and to it when the server is down."""
 _NEIGHBOURS = (
-    *(_SITE_TO_SERVER, _SERVER_TO_SITE, _NODE_TO_SERVER, (Party.SERVER, Party.NODE)),
+    *(_SITE_TO_SERVER, _SERVER_TO_SITE, _NODE_TO_SERVER, (CellRole.SERVER, CellRole.NODE)),
     *(_SITE_TO_OWN_JOB, _OWN_JOB_TO_SITE, _SERVER_TO_OWN_JOB, _OWN_JOB_TO_SERVER),
-    *((Party.SITE_JOB, Party.SERVER), (Party.SERVER, Party.SITE_JOB)),
+    *((CellRole.SITE_JOB, CellRole.SERVER), (CellRole.SERVER, CellRole.SITE_JOB)),
 )
 
 ADMIN_CHANNEL = "admin"
@@ -207,7 +212,9 @@ MESSAGE_RULES: tuple[MessageRule, ...] = (
     ),
     MessageRule("download_service__", "download_service__source_failure", "reports that a download failed"),
     MessageRule("hci_channel", "command", "sends an admin command from the node", (_NODE_TO_SERVER,)),
-    MessageRule("hci_channel", "SESSION_EXPIRED", "ends the node's session", ((Party.SERVER, Party.NODE),)),
+    MessageRule(
+        "hci_channel", "SESSION_EXPIRED", "ends the node's session", ((CellRole.SERVER, CellRole.NODE),)
+    ),
     MessageRule(DISPATCHER_CHANNEL, "upload", "uploads a chunk of an input file", (_NODE_TO_SERVER,)),
     MessageRule(DISPATCHER_CHANNEL, "submit", "requests training or an evaluation", (_NODE_TO_SERVER,)),
     MessageRule(DISPATCHER_CHANNEL, "wait", "waits for its progress or outcome", (_NODE_TO_SERVER,)),
@@ -244,7 +251,7 @@ def is_listed(channel: str, topic: str) -> bool:
     return (channel, topic) in _ROUTES or (channel, "*") in _ROUTES
 
 
-def may_send(sender: Party, receiver: Party, channel: str, topic: str) -> bool:
+def may_send(sender: CellRole, receiver: CellRole, channel: str, topic: str) -> bool:
     """Return whether the allowlist `MESSAGE_RULES` permits an NVFlare message; False if it is unlisted.
 
     Args:

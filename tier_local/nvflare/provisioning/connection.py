@@ -24,7 +24,7 @@ from collegium.common.system.relay import connect_to_supervisor, serve_sandbox, 
 from contracts.versions import SITE_MESSAGES, Version, describe_mismatch
 from tier_local.common.errors import InvalidInputError, ServerUnavailableError
 from tier_local.common.network import SiteName
-from tier_local.nvflare.provisioning.kit import Kit, Role
+from tier_local.nvflare.provisioning.kit import Kit, KitRole
 
 ALPN_PROTOCOL = "collegium"
 CONNECTION_FILE = "connection.json"
@@ -161,7 +161,7 @@ def relay_to_server(kit: Kit) -> Iterator[dict[str, str]]:
             site.sendall(ConnectionState(is_connected=True).model_dump_json().encode() + b"\n")
             splice(site, server)
 
-    if kit.role is not Role.SITE:
+    if kit.role is not KitRole.SITE:
         yield {}
         return
     with serve_sandbox(relay) as address:
@@ -188,7 +188,7 @@ def _open_relayed_socket(address: str) -> socket.socket:
 def _open_socket(kit: Kit) -> socket.socket:
     host, port = kit.server_address()
     try:
-        if kit.role is Role.SITE and (proxy := find_proxy("https", host, port)):
+        if kit.role is KitRole.SITE and (proxy := find_proxy("https", host, port)):
             return open_tunnel(proxy[1], host, port, _TIMEOUT_S)
         return socket.create_connection((host, port), _TIMEOUT_S)
     except ProxyError as error:
@@ -232,9 +232,9 @@ def _translate_tls_error(server: str, error: OSError) -> ConnectionFailedError:
 
 def _describe_refusal(kit: Kit, greeting: ClientGreeting, reply: ServerGreeting) -> str:
     if reply.refusal == "incompatible_version":
-        party = "site" if kit.role is Role.SITE else "node"
+        party = "site" if kit.role is KitRole.SITE else "node"
         return describe_mismatch(**{"server": reply.version, party: greeting.version})
-    if kit.role is not Role.SITE:
+    if kit.role is not KitRole.SITE:
         return "the node's key is not in the server's member list: run `collegium node renew`"
     if reply.refusal == "key_replaced":
         return f"the network has certified a newer key for {kit.name}: renew the key with a new invite"

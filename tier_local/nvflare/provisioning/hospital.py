@@ -30,7 +30,7 @@ from tier_local.learning.models import model_cache
 from tier_local.learning.training.token_budget import DEFAULT_MICRO_BATCH_TOKENS
 from tier_local.nvflare.provisioning import provision
 from tier_local.nvflare.provisioning.invites import HospitalInvite, request_certificate
-from tier_local.nvflare.provisioning.kit import Kit, Role
+from tier_local.nvflare.provisioning.kit import Kit, KitRole
 from tier_local.site.policy.defaults import build_default_policy, write_policy
 from tier_local.site.policy.schema import ROOT_DATASET
 from tier_local.site.settings import SiteFile
@@ -151,7 +151,7 @@ class HospitalSettings(BaseModel):
 
     def site_file(self) -> SiteFile:
         """Return the subset of the hospital's settings that its job processes need, with absolute paths."""
-        workspace = Kit(self.kit.resolve(), Role.SITE, self.name).workspace
+        workspace = Kit(self.kit.resolve(), KitRole.SITE, self.name).workspace
         return SiteFile(
             site=self.name,
             data_folder=self.data_folder.resolve(),
@@ -251,7 +251,7 @@ def redeem_invite(settings_file: Path, invite: HospitalInvite, progress: Callabl
 
 def _create_signing_request(hospital: HospitalSettings) -> None:
     """Write a new key and request. An existing kit keeps its old key until the certificate is installed."""
-    provision.create_request(hospital.kit, hospital.network, hospital.name, Role.SITE)
+    provision.create_request(hospital.kit, hospital.network, hospital.name, KitRole.SITE)
 
 
 def _is_request_installed(hospital: HospitalSettings) -> bool:

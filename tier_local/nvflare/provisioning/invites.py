@@ -43,7 +43,7 @@ from tier_local.nvflare.provisioning.connection import (
     ServerGreeting,
     connect_to_server,
 )
-from tier_local.nvflare.provisioning.kit import Kit, Role, get_subject, hash_certificate, read_certificate
+from tier_local.nvflare.provisioning.kit import Kit, KitRole, get_subject, hash_certificate, read_certificate
 from tier_local.nvflare.provisioning.members import write_shared
 
 INVITE_NAME_PREFIX = "invite:"
@@ -106,7 +106,7 @@ class HospitalInvite(BaseModel):
 
     def write_kit(self, folder: Path) -> Kit:
         """Write the files with which `connect_to_server` connects as this invite."""
-        kit = Kit(folder, Role.SITE, self.name)
+        kit = Kit(folder, KitRole.SITE, self.name)
         startup = {"servers": [{"service": {"target": f"{self.server_host}:{self.server_port}"}}]}
         kit.key_file.parent.mkdir()
         kit.key_file.with_name(kit.startup_file_name).write_text(json.dumps(startup))

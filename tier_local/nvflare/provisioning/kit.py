@@ -62,7 +62,7 @@ to give up.
 """
 
 
-class Role(StrEnum):
+class KitRole(StrEnum):
     """The role of a kit's holder in the federation."""
 
     SERVER = "server"
@@ -72,18 +72,22 @@ class Role(StrEnum):
 
 _NODE_RENEWAL_HINT = "on the node's machine run `collegium node renew`"
 RENEWAL_HINTS = {
-    Role.SERVER: _NODE_RENEWAL_HINT,
-    Role.ADMIN: _NODE_RENEWAL_HINT,
-    Role.SITE: "at the hospital run `collegium hospital renew` with a new invite",
+    KitRole.SERVER: _NODE_RENEWAL_HINT,
+    KitRole.ADMIN: _NODE_RENEWAL_HINT,
+    KitRole.SITE: "at the hospital run `collegium hospital renew` with a new invite",
 }
 """For each role, the instruction for renewing its certificate."""
 
-_STARTUP_FILE = {Role.SERVER: "fed_server.json", Role.SITE: "fed_client.json", Role.ADMIN: "fed_admin.json"}
-_LAUNCHER_CLASS = {
-    Role.SERVER: "tier_local.nvflare.launchers.ServerJobLauncher",
-    Role.SITE: "tier_local.nvflare.launchers.SiteJobLauncher",
+_STARTUP_FILE = {
+    KitRole.SERVER: "fed_server.json",
+    KitRole.SITE: "fed_client.json",
+    KitRole.ADMIN: "fed_admin.json",
 }
-_CERTIFICATE = {Role.SERVER: "server", Role.SITE: "client", Role.ADMIN: "client"}
+_LAUNCHER_CLASS = {
+    KitRole.SERVER: "tier_local.nvflare.launchers.ServerJobLauncher",
+    KitRole.SITE: "tier_local.nvflare.launchers.SiteJobLauncher",
+}
+_CERTIFICATE = {KitRole.SERVER: "server", KitRole.SITE: "client", KitRole.ADMIN: "client"}
 
 
 def read_certificate(path: Path) -> x509.Certificate:
@@ -120,7 +124,7 @@ class Kit:
     """An NVFlare startup kit on disk. `name` is the common name in its certificate."""
 
     folder: Path
-    role: Role
+    role: KitRole
     name: str
 
     @classmethod
@@ -208,7 +212,7 @@ class Kit:
         """
 
         def address(startup: Any) -> tuple[str, int]:
-            if self.role is Role.ADMIN:
+            if self.role is KitRole.ADMIN:
                 return str(startup["admin"]["host"]), int(startup["admin"]["port"])
             host, _, port = startup["servers"][0]["service"]["target"].rpartition(":")
             return host, int(port)
@@ -222,7 +226,7 @@ class Kit:
         Raises:
             InvalidInputError: The kit's startup file is malformed.
         """
-        if self.role is Role.SERVER:
+        if self.role is KitRole.SERVER:
             return self.name
         return self._read_startup_file(lambda startup: str(startup["servers"][0]["identity"]))
 
@@ -243,12 +247,12 @@ class Kit:
         """
         _write_json(self.folder / "local" / "authorization.json", _AUTHORIZATION)
         _write_json(self.folder / "local" / "comm_config.json", _COMM_CONFIG)
-        if self.role is not Role.ADMIN:
+        if self.role is not KitRole.ADMIN:
             _write_json(self.folder / "local" / "resources.json", self._build_resources())
 
     def update_storage_paths(self) -> None:
         """Point a server's job storage at the kit's current folder, as NVFlare needs absolute paths."""
-        if self.role is Role.SERVER:
+        if self.role is KitRole.SERVER:
             file = self.folder / "local" / "resources.json"
             _write_json(
                 file, self._with_local_storage(json.loads(read_user_text(file, "the server's settings")))
@@ -268,7 +272,7 @@ class Kit:
             elif component["id"] == "job_scheduler":
                 component["path"] = _SCHEDULER_CLASS
                 component["args"] |= _SCHEDULE | {"max_jobs": MAX_STANDING_JOBS}
-        if self.role is Role.SERVER:
+        if self.role is KitRole.SERVER:
             resources["class_allow_list"] = [CONTROLLER_CLASS]
             resources["servers"][0]["admin_timeout"] = _ADMIN_TIMEOUT_SECONDS
             resources["components"].append({"id": "dispatcher", "path": _DISPATCHER_CLASS, "args": {}})

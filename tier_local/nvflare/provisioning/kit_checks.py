@@ -13,7 +13,7 @@ from tier_local.nvflare.provisioning.connection import (
     ServerGreeting,
     connect_to_server,
 )
-from tier_local.nvflare.provisioning.kit import RENEWAL_HINTS, Kit, Role, read_certificate
+from tier_local.nvflare.provisioning.kit import RENEWAL_HINTS, Kit, KitRole, read_certificate
 
 
 def check_certificate(kit: Kit, now: datetime) -> Check:
@@ -65,5 +65,5 @@ def check_server(kit: Kit, now: datetime, *, must_run: bool) -> Iterator[Check]:
         return
     yield ok("server", f"{host}:{port} runs Collegium {greeting.version} and accepts {kit.name}")
     yield check_certificate_validity(
-        "certificate of the server", certificate, now, RENEWAL_HINTS[Role.SERVER]
+        "certificate of the server", certificate, now, RENEWAL_HINTS[KitRole.SERVER]
     )

@@ -29,7 +29,7 @@ from collegium.common.system import forking
 from collegium.common.system.files import atomic_write, staging_folder
 from tier_local.common.errors import InvalidInputError
 from tier_local.common.network import RESERVED_SITE_NAMES, SITE_NAME_PATTERN
-from tier_local.nvflare.provisioning.kit import NODE_NAME_MARKER, Kit, Role
+from tier_local.nvflare.provisioning.kit import NODE_NAME_MARKER, Kit, KitRole
 from tier_local.nvflare.provisioning.members import edit_members, find_members_folder
 
 _NVFLARE_TIMEOUT_S = 120.0
@@ -43,8 +43,8 @@ _PROFILE_FILE = "project_profile.yaml"
 _CA_FILE = "ca.json"
 _SIGNED_FILE = "certificate.signed.zip"
 _REQUEST_FILE = "request.json"
-_KIND = {Role.SERVER: "server", Role.SITE: "client", Role.ADMIN: "admin"}
-_ROLE = {"server": Role.SERVER, "site": Role.SITE, "user": Role.ADMIN}
+_KIND = {KitRole.SERVER: "server", KitRole.SITE: "client", KitRole.ADMIN: "admin"}
+_ROLE = {"server": KitRole.SERVER, "site": KitRole.SITE, "user": KitRole.ADMIN}
 _MAX_REQUEST_BYTES = 1 << 20
 
 
@@ -58,7 +58,7 @@ class SigningRequest(BaseModel):
     public_key_sha256: str
 
     @property
-    def role(self) -> Role:
+    def role(self) -> KitRole:
         """The role that the certificate is requested for: server, site or admin."""
         return _ROLE[self.kind]
 
@@ -111,7 +111,9 @@ def read_ca_fingerprint(ca_folder: Path) -> str:
         raise _missing_ca_error(ca_folder) from error
 
 
-def create_request(kit: Path, network: str, name: str, role: Role, server_port: int | None = None) -> bytes:
+def create_request(
+    kit: Path, network: str, name: str, role: KitRole, server_port: int | None = None
+) -> bytes:
     """Create a private key and a certificate signing request, and return the request.
 
     An earlier request and its key are replaced; this is how a certificate is renewed.
@@ -126,13 +128,13 @@ def create_request(kit: Path, network: str, name: str, role: Role, server_port: 
     Raises:
         InvalidInputError: A name is invalid.
     """
-    if role is Role.SITE:
+    if role is KitRole.SITE:
         check_site_name(name)
     folder, network = kit / REQUEST_FOLDER, _project_name(network)
     participant: dict[str, Any] = {"name": name, "org": network, "type": _KIND[role]}
-    if role is Role.ADMIN:
+    if role is KitRole.ADMIN:
         participant["role"] = "lead"
-    if role is Role.SERVER:
+    if role is KitRole.SERVER:
         participant |= {"fed_learn_port": server_port, "admin_port": server_port}
     with staging_folder(folder) as staging:
         participant_file = staging / "participant.yaml"
@@ -188,14 +190,14 @@ def sign_request(ca_folder: Path, request: bytes, name: str, members_folder: Pat
     return signed
 
 
-def _role_for_name(name: str, ca_folder: Path) -> Role:
+def _role_for_name(name: str, ca_folder: Path) -> KitRole:
     """Derive the role from a name: the server's is its host, and a node's contains `@`."""
     if name == read_server_address(ca_folder)[0]:
-        return Role.SERVER
+        return KitRole.SERVER
     if NODE_NAME_MARKER in name:
-        return Role.ADMIN
+        return KitRole.ADMIN
     check_site_name(name)
-    return Role.SITE
+    return KitRole.SITE
 
 
 def check_site_name(name: str) -> None:

@@ -30,7 +30,7 @@ from collegium.common.system.sandbox import SandboxError, require_sandbox_suppor
 from collegium.common.system.supervisor import SignalWaiter
 from tier_local.common.errors import InvalidInputError, JobFailedError
 from tier_local.nvflare.provisioning.connection import relay_to_server
-from tier_local.nvflare.provisioning.kit import Kit, Role, get_subject
+from tier_local.nvflare.provisioning.kit import Kit, KitRole, get_subject
 from tier_local.nvflare.provisioning.kit_checks import check_certificate
 from tier_local.nvflare.provisioning.members import MEMBERS_VARIABLE, find_members_folder, read_members
 from tier_local.nvflare.runners.environment import (
@@ -73,7 +73,7 @@ def serve(kit: Kit) -> None:
     forking.keep_fork_server()
     _require_servable(kit)
     signals = SignalWaiter()
-    plan = SiteFile.load(kit.site_files_folder, kit.name).worker_plan if kit.role is Role.SITE else None
+    plan = SiteFile.load(kit.site_files_folder, kit.name).worker_plan if kit.role is KitRole.SITE else None
     with (
         (kit.folder / _LOCK_FILE).open("a+b") as lock,
         serve_launches(plan) as launcher_environment,
@@ -102,7 +102,7 @@ def serve(kit: Kit) -> None:
 @contextlib.contextmanager
 def _maintain_marks(kit: Kit) -> Iterator[None]:
     """Mark a site's state before its sandbox starts, and regularly remove the marks that it piles up."""
-    if kit.role is not Role.SITE:
+    if kit.role is not KitRole.SITE:
         yield
         return
     state_folder = SiteFile.load(kit.site_files_folder, kit.name).state_folder
@@ -196,7 +196,7 @@ def _acquire_lock(lock: BinaryIO, kit: Kit) -> None:
 
 
 def _require_servable(kit: Kit) -> None:
-    if kit.role is Role.ADMIN:
+    if kit.role is KitRole.ADMIN:
         raise InvalidInputError(
             f"{kit.folder} has the role {kit.role}; only a server or site kit can be started"
         )
@@ -207,7 +207,7 @@ def _require_servable(kit: Kit) -> None:
         require_sandbox_support()
     except SandboxError as error:
         raise InvalidInputError(str(error)) from error
-    if kit.role is Role.SERVER:
+    if kit.role is KitRole.SERVER:
         read_members(find_members_folder(kit.folder))
         _require_port_permission(kit.server_address()[1])
     elif (found := check_loopback_sandbox()).state == "failed":
@@ -237,7 +237,7 @@ def build_sandboxed_command(kit: Kit) -> tuple[list[str], dict[str, str]]:
     Raises:
         InvalidInputError: A site's kit lacks the site's settings.
     """
-    if kit.role is Role.SITE:
+    if kit.role is KitRole.SITE:
         state_folder = SiteFile.load(kit.site_files_folder, kit.name).state_folder
         state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         # It needs a rule of its own. If something else is in its place, the site logs that.
@@ -247,7 +247,7 @@ def build_sandboxed_command(kit: Kit) -> tuple[list[str], dict[str, str]]:
     make_workspace(kit, profile)
     scratch = str(scratch_folder(kit))
     environment = build_environment(kit) | {"TMPDIR": scratch, "HOME": scratch}
-    own = [f"uid={kit.name}"] if kit.role is Role.SITE else []
+    own = [f"uid={kit.name}"] if kit.role is KitRole.SITE else []
     command = [
         *(sys.executable, "-P", "-m", _MODULE, "-m", str(kit.workspace), "-s", kit.startup_file_name),
         *("--set", "secure_train=true", *own),
@@ -264,7 +264,7 @@ def build_environment(kit: Kit) -> dict[str, str]:
     Raises:
         InvalidInputError: A site's kit lacks the site's settings.
     """
-    is_site = kit.role is Role.SITE
+    is_site = kit.role is KitRole.SITE
     threads = SiteFile.load(kit.site_files_folder, kit.name).threads if is_site else 1
     environment = build_federation_environment(threads, kit.site_files_folder)
     if is_site:

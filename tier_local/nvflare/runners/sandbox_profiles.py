@@ -13,7 +13,7 @@ from collegium.common.system.sandbox import Sandbox
 from tier_local.common.devices import may_use_gpu
 from tier_local.learning.data.records import RECORD_FILES
 from tier_local.learning.data.rejected import REJECTED_FILE
-from tier_local.nvflare.provisioning.kit import SITE_FILES_FOLDER, Kit, Role
+from tier_local.nvflare.provisioning.kit import SITE_FILES_FOLDER, Kit, KitRole
 from tier_local.nvflare.provisioning.members import find_members_folder
 from tier_local.site.checkpoints import CHECKPOINTS_FOLDER
 from tier_local.site.settings import SiteFile
@@ -35,7 +35,7 @@ def build_kit_profile(kit: Kit) -> Sandbox:
     """
     own = (
         build_site_profile(SiteFile.load(kit.site_files_folder, kit.name))
-        if kit.role is Role.SITE
+        if kit.role is KitRole.SITE
         else Sandbox(read=(find_members_folder(kit.folder),))
     )
     return replace(own, read=(kit.folder, *own.read), write=(kit.workspace, scratch_folder(kit), *own.write))

@@ -31,7 +31,7 @@ from pydantic import (
 
 from collegium.common.system.text_file import decode_text
 from contracts.digests import ZERO_DIGEST, Digest, sha256_digest
-from contracts.job import Destination, GrantedUse, JobKind, OtherDestination
+from contracts.job import GrantedUse, JobKind, OtherDestination, ResultDestination
 from contracts.protocol.terms import MAX_ROUNDS, format_unix_time
 from contracts.sanitize import describe_validation_error
 from contracts.task import TaskSpec
@@ -85,7 +85,7 @@ def _cap(highest: float) -> AfterValidator:
 
 
 ClockTime = Annotated[str, StringConstraints(pattern=r"^([01][0-9]|2[0-3]):[0-5][0-9]$")]
-Steps = Annotated[int, Field(ge=1, le=10**9)]
+_Steps = Annotated[int, Field(ge=1, le=10**9)]
 Digests = Annotated[tuple[Digest, ...], Field(min_length=1, max_length=1000)]
 AnyValue = Literal["any"]
 OutsideWeights = Literal["base-model", "initial-adapter"]
@@ -135,10 +135,10 @@ class Dataset(_PolicyModel):
 class WorkLimits(_PolicyModel):
     """Limits on the amount of training. Null means no limit; a day is a sliding 24-hour window."""
 
-    max_steps_per_round: Steps | None
+    max_steps_per_round: _Steps | None
     max_epochs_per_round: Annotated[float, Field(gt=0, le=1_000_000)] | None
-    max_steps_per_day: Steps | None
-    max_steps_per_task: Steps | None
+    max_steps_per_day: _Steps | None
+    max_steps_per_task: _Steps | None
     max_epochs_per_task: Annotated[float, Field(gt=0, le=1_000_000)] | None = Field(None, exclude_if=not_)
 
 
@@ -272,7 +272,7 @@ def find_refusals(
     spec: TaskSpec,
     use: JobKind,
     now_unix_s: float,
-    destination: Destination = "consortium",
+    destination: ResultDestination = "consortium",
 ) -> Iterator[PolicyRefusalError]:
     """Yield the rule and reason for each way in which a job would violate the hospital's policy.
 

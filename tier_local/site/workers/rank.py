@@ -41,7 +41,7 @@ from tier_local.learning.training.training_state import TrainingState, parse_opt
 from tier_local.site.policy import resources
 from tier_local.site.policy.schema import ResourceLimits
 from tier_local.site.workers.agent import Ticket, WorkerPlan
-from tier_local.site.workers.settings import Strategy
+from tier_local.site.workers.settings import Parallelism
 
 if TYPE_CHECKING:
     from torch.distributed import TCPStore  # type: ignore[attr-defined] # public, but not in __all__
@@ -135,7 +135,7 @@ class RankWorker:
         self,
         folder: str | None,
         spec: str,
-        strategy: Strategy,
+        strategy: Parallelism,
         attn_implementation: AttnImplementation | None,
         catches_errors: bool,
         micro_batch_tokens: int | None,

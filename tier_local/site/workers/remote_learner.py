@@ -24,7 +24,7 @@ from tier_local.learning.training.training_state import (
 )
 from tier_local.privacy.noise import Patients
 from tier_local.site.workers.group import WorkerGroup
-from tier_local.site.workers.settings import Strategy
+from tier_local.site.workers.settings import Parallelism
 
 
 class RemoteLearner:
@@ -49,7 +49,7 @@ class RemoteLearner:
         group: WorkerGroup,
         model_folder: Path | None,
         spec: TaskSpec,
-        strategy: Strategy,
+        strategy: Parallelism,
         attn_implementation: AttnImplementation | None,
         check_cancelled: Callable[[], None],
         *,

@@ -10,7 +10,7 @@ from tier_local.common.devices import AttnImplementation, DeviceSetting
 from tier_local.common.errors import PolicyRefusalError
 from tier_local.common.rules import Rule
 
-Strategy = Literal["ddp", "fsdp"]
+Parallelism = Literal["ddp", "fsdp"]
 PLAIN_TRAFFIC_RISK = (
     "workers on several machines exchange gradients before any noise is added, without encryption or "
     "authentication, and their sandbox does not restrict their connections"
@@ -49,7 +49,7 @@ class WorkerSettings(BaseModel):
 
     per_machine: Annotated[int, Field(ge=1, le=16)] = 1
     """The number of workers on each machine. Each has its own GPU, or `threads` CPU threads."""
-    strategy: Strategy = "ddp"
+    strategy: Parallelism = "ddp"
     """`ddp` gives every worker the whole model. `fsdp` shards it, for models that do not fit one GPU."""
     hosts: Annotated[tuple[_Name, ...], Field(max_length=64)] = ()
     """Machines on which to start the workers through SSH. Without these or Slurm, they run on this one."""

@@ -14,8 +14,8 @@ from collegium.common.machine.commands import run_operation
 from collegium.common.machine.errors import MachineStateError
 from collegium.common.system.isolation import CRASHED, Spawn
 
-ProgressCallback = Callable[[str], None]
-JobWork = Callable[[ProgressCallback], object]
+_Report = Callable[[str], None]
+JobWork = Callable[[_Report], object]
 """A picklable function whose result can be converted to JSON."""
 
 _STATUS_BY_EXIT_CODE = {ExitCode.BAD_INPUT: 422, ExitCode.REFUSED: 409}

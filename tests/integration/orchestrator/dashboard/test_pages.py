@@ -16,7 +16,7 @@ from fastapi.testclient import TestClient
 from fluent.syntax import ast, parse
 
 from contracts.api.identity import Role
-from contracts.api.lifecycle import AbsenceCause, DetailedWait, LocalCause, TaskState, WaitCause
+from contracts.api.lifecycle import AbsenceCause, DetailedWait, LifecycleState, LocalCause, WaitCause
 from contracts.digests import sha256_digest
 from contracts.protocol.governance_actions import Pause, Unpause
 from contracts.protocol.phase import Phase
@@ -390,7 +390,7 @@ def test_both_languages_have_the_same_texts_with_the_same_values() -> None:
 
 
 def test_every_cause_and_state_of_a_task_has_a_text() -> None:
-    families = {"wait": WaitCause, "missed-because": AbsenceCause, "state": TaskState}
+    families = {"wait": WaitCause, "missed-because": AbsenceCause, "state": LifecycleState}
     needed = {f"{prefix}-{each}" for prefix, values in families.items() for each in get_args(values)}
     assert needed - load_messages("en").keys() == set()
     for cause in (*get_args(WaitCause), *get_args(AbsenceCause), *get_args(LocalCause)):

@@ -8,13 +8,20 @@ from eth_utils.abi import collapse_if_tuple
 from eth_utils.crypto import keccak
 
 from contracts.protocol import abi
-from contracts.protocol.events import EVENTS, Drawn, Event, EventDecoder, InvalidLogError, PhaseChanged
+from contracts.protocol.events import (
+    EVENTS,
+    ContractEvent,
+    Drawn,
+    EventDecoder,
+    InvalidLogError,
+    PhaseChanged,
+)
 from contracts.protocol.phase import Phase
 from tests.support.protocol_examples import DEPLOYMENT
 
 
 def test_no_event_is_missing_from_the_union() -> None:
-    assert {event for events in EVENTS.values() for event in events} == set(get_args(Event))
+    assert {event for events in EVENTS.values() for event in events} == set(get_args(ContractEvent))
 
 
 def make_log(contract: abi.ContractName, name: str, values: dict[str, Any]) -> tuple[list[bytes], bytes]:

@@ -29,9 +29,9 @@ from tier_global.flower.superlink.flower_mailbox import _to_delivery
 from tier_global.keys import SigningKey
 from tier_global.rounds.exchange import (
     CommitReply,
-    Reply,
-    Request,
     RevealReply,
+    RoundReply,
+    RoundRequest,
     TrainReply,
     TrainRequest,
 )
@@ -415,7 +415,7 @@ def test_a_bad_proposal_is_not_relayed(sim: Sim, monkeypatch: pytest.MonkeyPatch
     bad = sim.proposers[0]
     run = sim.run
 
-    def tamper(connection: int, request: Request) -> Reply | None:
+    def tamper(connection: int, request: RoundRequest) -> RoundReply | None:
         reply = run(connection, request)
         if isinstance(reply, TrainReply) and reply.proposal.node == bad:
             return spoil(sim, reply)  # type: ignore[operator]
@@ -432,7 +432,7 @@ def test_a_commit_by_another_key_is_not_relayed(sim: Sim, monkeypatch: pytest.Mo
     bad = sim.proposers[0]
     run = sim.run
 
-    def tamper(connection: int, request: Request) -> Reply | None:
+    def tamper(connection: int, request: RoundRequest) -> RoundReply | None:
         reply = run(connection, request)
         if isinstance(reply, CommitReply) and reply.commit.node == bad:
             other = sim.nodes[sim.proposers[1]].key
@@ -451,7 +451,7 @@ def test_key_rotation_during_the_round_takes_effect_immediately(
     rotating = sim.nodes[sim.proposers[0]]
     run = sim.run
 
-    def with_rotation(connection: int, request: Request) -> Reply | None:
+    def with_rotation(connection: int, request: RoundRequest) -> RoundReply | None:
         asked = sim.connections[connection]
         if isinstance(request, TrainRequest) and asked == rotating.address:
             # The coordinator has already read the old key, when it identified the node.
@@ -492,7 +492,7 @@ def test_impostor_gets_no_work(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> Non
     victim = sim.proposers[0]
     run = sim.run
 
-    def impersonate(connection: int, request: Request) -> Reply | None:
+    def impersonate(connection: int, request: RoundRequest) -> RoundReply | None:
         reply = run(connection, request)
         if request.stage == "identify" and sim.connections.get(connection) == impostor:
             assert reply is not None
@@ -511,7 +511,7 @@ def test_reply_to_another_request_is_dropped(sim: Sim, monkeypatch: pytest.Monke
     confused = sim.proposers[0]
     run = sim.run
 
-    def swap_reply(connection: int, request: Request) -> Reply | None:
+    def swap_reply(connection: int, request: RoundRequest) -> RoundReply | None:
         reply = run(connection, request)
         if isinstance(reply, TrainReply) and reply.proposal.node == confused:
             reveal = Reveal(
@@ -638,7 +638,7 @@ def test_polls_are_long_only_while_all_nodes_work_and_the_deadline_is_far(
     sim, timeouts_s = Sim(tmp_path, phase_s=200), []
     handle = sim.run
 
-    def train_forever(connection: int, request: Request) -> Reply | None:
+    def train_forever(connection: int, request: RoundRequest) -> RoundReply | None:
         return None if isinstance(request, TrainRequest) else handle(connection, request)
 
     monkeypatch.setattr(sim, "run", train_forever)

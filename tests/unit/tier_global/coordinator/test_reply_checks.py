@@ -18,8 +18,8 @@ from tier_global.rounds.exchange import (
     CommitReply,
     OpenReply,
     RefusalReply,
-    Reply,
     RevealReply,
+    RoundReply,
     TrainReply,
 )
 
@@ -67,7 +67,7 @@ STAGES = tuple(MESSAGES)
 SIGNED = ("train", "commit", "attest")
 
 
-def reply(stage: str, parent_digest: str = PARENT, **changes: object) -> Reply:
+def reply(stage: str, parent_digest: str = PARENT, **changes: object) -> RoundReply:
     """Return a validly signed reply with the given message fields changed."""
     message = MESSAGES[stage].model_copy(update=changes)
     if isinstance(message, Reveal):
@@ -89,7 +89,7 @@ def reply(stage: str, parent_digest: str = PARENT, **changes: object) -> Reply:
             return AttestReply(task=1, round=2, attestation=message, signature=signature, seconds={})
 
 
-def check(node_reply: Reply, view: RoundResponse = VIEW) -> tuple[bytes, str] | None:
+def check(node_reply: RoundReply, view: RoundResponse = VIEW) -> tuple[bytes, str] | None:
     return check_reply(node_reply, NODE, view, DOMAIN)
 
 

@@ -22,7 +22,7 @@ from tier_global.coordinator.reporters import REPORT_INTERVAL_S, AbsenceReporter
 from tier_global.errors import InnerJobError, NodeRefusalError
 from tier_global.node.database import NodeDatabase
 from tier_global.rounds.checks import HOLD_S, NodeChecks
-from tier_global.rounds.exchange import Reply, Request, RevealRequest
+from tier_global.rounds.exchange import RevealRequest, RoundReply, RoundRequest
 from tier_global.rounds.hub_client import HttpHub
 from tier_global.rounds.stages import Stage
 from tier_global.signer.signing import KeySigner
@@ -40,7 +40,7 @@ def test_a_node_whose_endpoint_has_not_seen_the_round_yet(sim: Sim, monkeypatch:
         def round(self, task: int, round_number: int) -> RoundView:
             return Round().view() if sim.now_unix_s() < until_unix_s else super().round(task, round_number)
 
-    def run(connection: int, request: Request) -> Reply | None:
+    def run(connection: int, request: RoundRequest) -> RoundReply | None:
         node = sim.nodes[sim.connections[connection]]
         return node.handle(request, sim, LaggingView(sim.chain) if node.address == late else None)
 

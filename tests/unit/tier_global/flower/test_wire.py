@@ -15,8 +15,8 @@ from tier_global.rounds.exchange import (
     CommitReply,
     IdentifyRequest,
     RefusalReply,
-    Request,
     RevealRequest,
+    RoundRequest,
     TrainRequest,
 )
 
@@ -37,7 +37,7 @@ def train_request() -> TrainRequest:
     ],
     ids=lambda request_: request_.stage,
 )
-def test_request_round_trips(request_: Request) -> None:
+def test_request_round_trips(request_: RoundRequest) -> None:
     assert decode_request(encode(request_)) == request_
 
 

@@ -34,10 +34,10 @@ from tier_global.rounds.exchange import (
     OpenReply,
     OpenRequest,
     RefusalReply,
-    Reply,
-    Request,
     RevealReply,
     RevealRequest,
+    RoundReply,
+    RoundRequest,
     TrainReply,
     TrainRequest,
 )
@@ -56,7 +56,7 @@ def first_proposer(sim: Sim) -> SimNode:
     return sim.nodes[sim.proposers[0]]
 
 
-def send(sim: Sim, request: Request, node: SimNode | None = None) -> Reply:
+def send(sim: Sim, request: RoundRequest, node: SimNode | None = None) -> RoundReply:
     return (node or first_proposer(sim)).handle(request, sim)
 
 
@@ -64,7 +64,7 @@ def train_request(**changes: Any) -> TrainRequest:
     return TrainRequest(**({"task": 1, "round": 1, "grant": GRANT} | changes))
 
 
-def refusal_code(reply: Reply) -> str:
+def refusal_code(reply: RoundReply) -> str:
     assert isinstance(reply, RefusalReply)
     return reply.code
 

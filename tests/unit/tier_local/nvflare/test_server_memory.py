@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.unit.tier_local.nvflare.provisioning.test_kit import make_kit
-from tier_local.nvflare.provisioning.kit import Role
+from tier_local.nvflare.provisioning.kit import KitRole
 from tier_local.nvflare.runners.environment import SERVER_ENVIRONMENT, SITE_ENVIRONMENT
 from tier_local.nvflare.runners.participant import build_environment
 from tier_local.site.settings import SiteFile
@@ -49,7 +49,7 @@ def test_messages_with_reference_cycles_are_collected_promptly() -> None:
 
 
 def test_server_returns_freed_memory_to_the_os_and_a_site_keeps_it(tmp_path: Path) -> None:
-    server, site = make_kit(tmp_path / "server", Role.SERVER), make_kit(tmp_path / "site", Role.SITE)
+    server, site = make_kit(tmp_path / "server", KitRole.SERVER), make_kit(tmp_path / "site", KitRole.SITE)
     site.site_files_folder.mkdir(parents=True, exist_ok=True)
     SiteFile(
         site=site.name,

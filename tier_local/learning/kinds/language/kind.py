@@ -15,7 +15,7 @@ from contracts.sanitize import sanitize_text
 from contracts.task import TaskSpec
 from contracts.task.adapter import Lora
 from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData, get_strata
-from contracts.task.defaults import Settings
+from contracts.task.defaults import DraftSettings
 from tier_local.common.devices import AttnImplementation
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.records import InvalidRecordError, Message, Record, RecordReader, sample_evenly
@@ -71,7 +71,7 @@ class CausalLm(TaskKind[Example]):
         self.data, self.encoder = data, Encoder(self.tokenizer, data)
 
     @classmethod
-    def suggest(cls, request: DraftRequest) -> Settings:
+    def suggest(cls, request: DraftRequest) -> DraftSettings:
         """Choose between `chat`, `choices` and `text`, and fit `max_tokens` to the records."""
         return suggest_settings(request)
 

@@ -16,7 +16,7 @@ from transformers import PreTrainedTokenizerFast
 
 from contracts.spec_model import SpecModel
 from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData
-from contracts.task.defaults import Settings, merge_settings
+from contracts.task.defaults import DraftSettings, merge_settings
 from tier_local.common.errors import InvalidInputError, RecordsTooLongError
 from tier_local.learning.data.cells import merge_spellings, normalize_label
 from tier_local.learning.data.disclosure import (
@@ -146,7 +146,7 @@ class _Sample:
         return bool(np.mean([tokens <= max_tokens for tokens, _ in self.lengths]) >= _MIN_COVERAGE)
 
 
-def suggest_settings(request: DraftRequest) -> Settings:
+def suggest_settings(request: DraftRequest) -> DraftSettings:
     """Return the keys of a draft that suit the model and the data.
 
     Raises:
@@ -178,7 +178,7 @@ def suggest_settings(request: DraftRequest) -> Settings:
     return merge_settings(settings, {"adapter": adapter | {"freeze_a": True}})
 
 
-def _adapt_top_blocks(model: Path, count: int) -> Settings:
+def _adapt_top_blocks(model: Path, count: int) -> DraftSettings:
     total = load_config(model).get_text_config().num_hidden_layers
     if type(count) is not int or not 1 <= count <= total:
         raise InvalidInputError(f"--blocks must be from 1 to the model's {total}, not {count!r}")
@@ -190,7 +190,7 @@ def _adapt_top_blocks(model: Path, count: int) -> Settings:
     }
 
 
-def _assume_chats(model: Path) -> Settings:
+def _assume_chats(model: Path) -> DraftSettings:
     data = {
         "kind": "chat",
         "max_tokens": min(_TEMPLATE_TOKENS, get_context_length(model) or _TEMPLATE_TOKENS),
@@ -202,7 +202,7 @@ def _assume_chats(model: Path) -> Settings:
     return {"hospital_size": _TEMPLATE_RECORDS, "data": data}
 
 
-def _fit_records(request: DraftRequest, model: Path) -> Settings:
+def _fit_records(request: DraftRequest, model: Path) -> DraftSettings:
     tokenizer = load_tokenizer(model)
     layouts = {file: ConversationLayout.detect(file, request.columns) for file in request.files}
     require_known_patients(layouts, one_row_per_person=request.one_row_per_person)

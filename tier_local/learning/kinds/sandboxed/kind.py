@@ -21,7 +21,7 @@ from contracts.adapter.manifest import Tensors
 from contracts.sanitize import sanitize_line
 from contracts.task import TaskSpec
 from contracts.task.data import ModuleData
-from contracts.task.defaults import Settings
+from contracts.task.defaults import DraftSettings
 from contracts.validation.statistics import MetricName
 from tier_local.common.devices import AttnImplementation
 from tier_local.learning.kinds.base import ExportOptions
@@ -198,12 +198,12 @@ class SandboxedDrafter(Drafter):
         """See `Drafter`."""
         return self._call("describe_columns", _COLUMNS.validate_json)
 
-    def derive_options(self, section: Settings, rows: Sequence[Fields]) -> Fields:
+    def derive_options(self, section: DraftSettings, rows: Sequence[Fields]) -> Fields:
         """See `Drafter`."""
         return self._call("derive_options", _parse_object, section=section, rows=rows)
 
     def try_sample(
-        self, settings: Settings, derived: Fields, rows: Sequence[Fields], *, is_private_scratch: bool
+        self, settings: DraftSettings, derived: Fields, rows: Sequence[Fields], *, is_private_scratch: bool
     ) -> Trial:
         """See `Drafter`."""
         arguments = {"settings": settings, "derived": derived, "rows": rows}

@@ -14,7 +14,7 @@ from tests.support.one_hospital import WORD, make_site, make_task, run_request
 from tests.support.replies import decode_failure
 from tests.support.task_specs import changed
 from tier_local.learning.training.learner import Learner
-from tier_local.nvflare.provisioning.kit import Kit, Role
+from tier_local.nvflare.provisioning.kit import Kit, KitRole
 from tier_local.nvflare.runners.sandbox_profiles import make_workspace, scratch_folder
 from tier_local.site.settings import SiteFile
 
@@ -77,7 +77,7 @@ def test_record_text_in_library_errors_stays_out_of_replies_and_logs(
 
 
 def test_files_of_a_killed_trainer_are_removed_when_the_site_starts(tmp_path: Path) -> None:
-    kit = Kit(tmp_path, Role.SITE, "hospital-1")
+    kit = Kit(tmp_path, KitRole.SITE, "hospital-1")
     (left := scratch_folder(kit) / "trainer-1").mkdir(parents=True)
     (left / "train.jsonl").write_text(WORD)
     make_workspace(kit, Sandbox(write=(kit.workspace, scratch_folder(kit))))

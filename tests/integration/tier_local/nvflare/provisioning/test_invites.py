@@ -33,7 +33,7 @@ from tier_local.nvflare.provisioning.connection import (
 )
 from tier_local.nvflare.provisioning.hospital import HospitalSettings, prepare_kit
 from tier_local.nvflare.provisioning.invites import HospitalInvite
-from tier_local.nvflare.provisioning.kit import Kit, Role
+from tier_local.nvflare.provisioning.kit import Kit, KitRole
 from tier_local.nvflare.provisioning.kit_checks import probe_server
 from tier_local.nvflare.provisioning.members import read_members
 
@@ -107,7 +107,7 @@ def test_hospital_joins_once_and_renews_its_key(node: Path, tmp_path: Path) -> N
 
     hospital = HospitalSettings.read(file := site / "hospital.toml")
     kit = prepare_kit(hospital, file)
-    assert (kit.role, kit.name, find_refusal(kit)) == (Role.SITE, "north", None)
+    assert (kit.role, kit.name, find_refusal(kit)) == (KitRole.SITE, "north", None)
     assert json.loads((kit.folder / "local" / "resources.json").read_bytes())["allow_log_streaming"] is False
     at_home = hospital.model_copy(update={"data_folder": Path("/home/ada/records")})
     assert "ProtectHome=read-only" in render_hospital_units(file, at_home)["collegium-hospital.service"]
@@ -162,7 +162,7 @@ def test_invite_is_no_member_and_collects_no_request(node: Path, tmp_path: Path)
 def test_server_cannot_substitute_a_request(node: Path, tmp_path: Path) -> None:
     operations, folders = NodeInstallation.load(node), (node.with_name("ca"), node.with_name("members"))
     victim, accomplice = (operations.invite_hospital(name, 3600) for name in ("victim", "accomplice"))
-    request = provision.create_request(tmp_path, NETWORK, "victim", Role.SITE)
+    request = provision.create_request(tmp_path, NETWORK, "victim", KitRole.SITE)
     for forged in (
         victim.sign(b"the real request").model_copy(update={"request": request}),
         accomplice.sign(request).model_copy(update={"name": "victim"}),
@@ -174,10 +174,11 @@ def test_server_cannot_substitute_a_request(node: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "role"), [("old", Role.SITE), ("localhost", Role.SITE), ("one@aurora.example", Role.ADMIN)]
+    ("name", "role"),
+    [("old", KitRole.SITE), ("localhost", KitRole.SITE), ("one@aurora.example", KitRole.ADMIN)],
 )
 def test_request_under_another_identity_revokes_the_invite(
-    node: Path, tmp_path: Path, name: str, role: Role
+    node: Path, tmp_path: Path, name: str, role: KitRole
 ) -> None:
     """The hospital's request claims to be from another hospital, the server or a node."""
     operations, members = NodeInstallation.load(node), node.with_name("members")

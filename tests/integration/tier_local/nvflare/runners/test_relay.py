@@ -10,7 +10,7 @@ import pytest
 from collegium.common.system.sandbox import Sandbox
 from tests.support.tinyproxy import running_tinyproxy
 from tier_local.nvflare.provisioning import connection
-from tier_local.nvflare.provisioning.kit import Kit, Role
+from tier_local.nvflare.provisioning.kit import Kit, KitRole
 
 SITE = """
 import os
@@ -29,7 +29,7 @@ def test_site_needs_neither_the_proxy_nor_its_password(
     with (
         socket.create_server(("127.0.0.1", 0)) as server,
         running_tinyproxy(tmp_path, server.getsockname()[1]) as url,
-        connection.relay_to_server(Kit(tmp_path, Role.SITE, "one")) as environment,
+        connection.relay_to_server(Kit(tmp_path, KitRole.SITE, "one")) as environment,
     ):
         monkeypatch.setattr(Kit, "server_address", lambda _: server.getsockname())
         # The environment's proxy is never used for loopback.

@@ -24,7 +24,7 @@ from tier_local.learning.training.learner import Learner
 from tier_local.learning.training.training_state import TrainingState
 from tier_local.site.workers.group import WorkerGroup
 from tier_local.site.workers.remote_learner import RemoteLearner
-from tier_local.site.workers.settings import Strategy
+from tier_local.site.workers.settings import Parallelism
 
 pytestmark = pytest.mark.slow
 both_strategies = pytest.mark.parametrize("strategy", ["ddp", "fsdp"])
@@ -43,12 +43,12 @@ def group(context: ChatTask) -> Iterator[WorkerGroup]:
 
 @both_strategies
 @pytest.mark.parametrize("case", CASES)
-def test_two_ranks_match_one(group: WorkerGroup, context: ChatTask, strategy: Strategy, case: str) -> None:
+def test_two_ranks_match_one(group: WorkerGroup, context: ChatTask, strategy: Parallelism, case: str) -> None:
     Comparison(group, context, strategy, **CASES[case]).check()
 
 
 @both_strategies
-def test_two_ranks_validate_like_one(group: WorkerGroup, context: ChatTask, strategy: Strategy) -> None:
+def test_two_ranks_validate_like_one(group: WorkerGroup, context: ChatTask, strategy: Parallelism) -> None:
     both = Comparison(group, context, strategy)
     ours, theirs = (
         each.score(both.parent, both.examples[:3], ignore, True) for each in (both.alone, both.workers)
@@ -83,14 +83,14 @@ def test_ranks_use_the_label_offsets_of_the_whole_site(group: WorkerGroup) -> No
     ("strategy", "precision"), [("fsdp", "float16"), ("fsdp", "bfloat16"), ("ddp", "nf4")]
 )
 def test_low_precision_matches(
-    group: WorkerGroup, context: ChatTask, strategy: Strategy, precision: str
+    group: WorkerGroup, context: ChatTask, strategy: Parallelism, precision: str
 ) -> None:
     Comparison(group, context, strategy, precision=precision).check(tolerance=0.2)
 
 
 @both_strategies
 def test_ranks_stay_in_step_when_examples_diverge(
-    group: WorkerGroup, context: ChatTask, strategy: Strategy
+    group: WorkerGroup, context: ChatTask, strategy: Parallelism
 ) -> None:
     both = Comparison(group, context, strategy, steps=1)
     hostile = {name: np.full_like(tensor, 1e30) for name, tensor in both.parent.items()}
@@ -145,7 +145,7 @@ def test_ranks_clip_each_patient_once_and_add_noise_once(
 
 @both_strategies
 def test_training_resumes_on_any_number_of_ranks(
-    group: WorkerGroup, context: ChatTask, strategy: Strategy
+    group: WorkerGroup, context: ChatTask, strategy: Parallelism
 ) -> None:
     # The smaller the adapter, the sooner the first checkpoint is due.
     smallest = {"method": "lora", "rank": 1, "alpha": 2, "target_modules": ["v_proj"]}

@@ -33,7 +33,7 @@ from tier_local.nvflare.patches.inbound_limiter import (
     MAX_PENDING_REQUESTS,
     MAX_UNCHUNKED_BYTES,
 )
-from tier_local.nvflare.provisioning.kit import Kit, Role
+from tier_local.nvflare.provisioning.kit import Kit, KitRole
 
 _CHUNK, _LAST = 1, 2
 _DOWNLOAD_TOPIC = "download_service__:download_service__download"
@@ -71,7 +71,7 @@ def abort_open_streams(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 @pytest.fixture
 def server(tmp_path: Path, abort_open_streams: None) -> Iterator[CellRig]:
-    apply_patches(Kit(tmp_path, Role.SERVER, SERVER.own))
+    apply_patches(Kit(tmp_path, KitRole.SERVER, SERVER.own))
     yield CellRig()
     CoreCell.ALL_CELLS.pop("server.J")
 
@@ -79,7 +79,7 @@ def server(tmp_path: Path, abort_open_streams: None) -> Iterator[CellRig]:
 @pytest.fixture
 def site(tmp_path: Path, abort_open_streams: None, monkeypatch: pytest.MonkeyPatch) -> Iterator[CellRig]:
     monkeypatch.setattr(Kit, "server_name", SERVER.own)
-    apply_patches(Kit(tmp_path, Role.SITE, "one"))
+    apply_patches(Kit(tmp_path, KitRole.SITE, "one"))
     yield CellRig("one.J")
     CoreCell.ALL_CELLS.pop("one.J")
 

@@ -22,7 +22,7 @@ from tests.support.nvflare_patches import restore_nvflare
 from tier_local.nvflare.patches.filtered_cell import apply_patches
 from tier_local.nvflare.patches.message_filter import FederationNames, MessageRefusedError, check_message
 from tier_local.nvflare.patches.message_rules import is_listed, render_markdown
-from tier_local.nvflare.provisioning.kit import Kit, Role
+from tier_local.nvflare.provisioning.kit import Kit, KitRole
 
 SERVER = FederationNames(own="flare.example", server="flare.example")
 SITE = FederationNames(own="two", server="flare.example")
@@ -210,7 +210,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[CoreCell]:
     with pytest.MonkeyPatch.context() as patch:
         restore_nvflare(patch)
         patch.setattr(Kit, "server_name", SITE.server)
-        apply_patches(Kit(tmp_path_factory.mktemp("kit"), Role.SITE, SITE.own))
+        apply_patches(Kit(tmp_path_factory.mktemp("kit"), KitRole.SITE, SITE.own))
         yield cell_module.CoreCell(SITE.own, "tcp://localhost:1", secure=False, credentials={})
     CoreCell.ALL_CELLS.pop(SITE.own)
 

@@ -25,16 +25,16 @@ from tier_local.nvflare.provisioning.hospital import (
     prepare_kit,
     render_settings,
 )
-from tier_local.nvflare.provisioning.kit import Kit, Role, get_subject
+from tier_local.nvflare.provisioning.kit import Kit, KitRole, get_subject
 from tier_local.nvflare.provisioning.kit_checks import check_certificate, check_server, probe_server
 from tier_local.nvflare.runners import participant
 from tier_local.nvflare.runners.participant import LOG_FILE, rotate_log, serve
 
 NOW = datetime(2026, 6, 1, tzinfo=UTC)
 FILES = {
-    Role.SERVER: ("fed_server.json", "server"),
-    Role.SITE: ("fed_client.json", "client"),
-    Role.ADMIN: ("fed_admin.json", "client"),
+    KitRole.SERVER: ("fed_server.json", "server"),
+    KitRole.SITE: ("fed_client.json", "client"),
+    KitRole.ADMIN: ("fed_admin.json", "client"),
 }
 RESOURCES = {
     "class_allow_list": ["nvflare.app_common.np.np_trainer.NPTrainer"],
@@ -51,7 +51,7 @@ RESOURCES = {
 }
 
 
-def make_kit(folder: Path, role: Role, port: int = 8102, days: int = 100, host: str = "localhost") -> Kit:
+def make_kit(folder: Path, role: KitRole, port: int = 8102, days: int = 100, host: str = "localhost") -> Kit:
     """Return a kit as NVFlare packages it, with a self-signed certificate."""
     startup_file, credential = FILES[role]
     startup = folder / "startup"
@@ -61,7 +61,7 @@ def make_kit(folder: Path, role: Role, port: int = 8102, days: int = 100, host: 
     startup.joinpath(startup_file).write_text(
         json.dumps(
             {"admin": {"host": host, "port": port}}
-            if role is Role.ADMIN
+            if role is KitRole.ADMIN
             else {"servers": [{"service": {"target": f"{host}:{port}"}}]}
         )
     )
@@ -97,7 +97,7 @@ def _pem(key: ec.EllipticCurvePrivateKey) -> bytes:
 
 @pytest.fixture
 def site(tmp_path: Path) -> Kit:
-    return make_kit(tmp_path / "kit", Role.SITE)
+    return make_kit(tmp_path / "kit", KitRole.SITE)
 
 
 @pytest.fixture
@@ -115,14 +115,14 @@ def failed_checks(hospital: HospitalSettings) -> dict[str, str]:
 
 
 def test_kit_identity_comes_from_its_certificate(site: Kit, tmp_path: Path) -> None:
-    assert (site.name, site.role, site.server_address()) == ("hospital-1", Role.SITE, ("localhost", 8102))
+    assert (site.name, site.role, site.server_address()) == ("hospital-1", KitRole.SITE, ("localhost", 8102))
     assert get_subject(site.certificate(), NameOID.ORGANIZATION_NAME) == "aurora"
     with pytest.raises(InvalidInputError, match="startup kit"):
         Kit.load(tmp_path)
 
 
-@pytest.mark.parametrize("role", list(Role))
-def test_nobody_may_bring_code_or_run_commands(tmp_path: Path, role: Role) -> None:
+@pytest.mark.parametrize("role", list(KitRole))
+def test_nobody_may_bring_code_or_run_commands(tmp_path: Path, role: KitRole) -> None:
     kit = make_kit(tmp_path / "kit", role)
     kit.write_local_config()
     permissions = json.loads((kit.folder / "local" / "authorization.json").read_bytes())["permissions"]
@@ -145,7 +145,7 @@ def test_site_runs_only_our_executor_and_keeps_its_logs(site: Kit) -> None:
 
 
 def test_server_runs_only_our_controller_and_keeps_its_jobs(tmp_path: Path) -> None:
-    kit = make_kit(tmp_path / "kit", Role.SERVER)
+    kit = make_kit(tmp_path / "kit", KitRole.SERVER)
     kit.write_local_config()
     resources = json.loads((kit.folder / "local" / "resources.json").read_bytes())
     assert resources["class_allow_list"] == ["tier_local.nvflare.controller.InnerRoundController"]
@@ -216,11 +216,11 @@ def test_mismatched_certificate_is_reported(site: Kit) -> None:
 
 def test_server_does_not_start_with_an_expired_certificate(tmp_path: Path) -> None:
     with pytest.raises(InvalidInputError, match=r"expired on .*collegium node renew"):
-        serve(make_kit(tmp_path, Role.SERVER, days=-200))
+        serve(make_kit(tmp_path, KitRole.SERVER, days=-200))
 
 
 def test_a_server_needs_its_name(tmp_path: Path) -> None:
-    (found,) = check_server(make_kit(tmp_path, Role.ADMIN, host="fl.invalid"), NOW, must_run=False)
+    (found,) = check_server(make_kit(tmp_path, KitRole.ADMIN, host="fl.invalid"), NOW, must_run=False)
     assert (found.state, "DNS" in found.detail) == ("failed", True)
 
 
@@ -257,5 +257,5 @@ def test_tls_inspection_is_recognized(tmp_path: Path, monkeypatch: pytest.Monkey
     with ThreadPoolExecutor() as pool:
         pool.submit(inspector.wrap_socket, far, server_side=True)
         with near, pytest.raises(ConnectionFailedError) as raised:
-            probe_server(make_kit(tmp_path, Role.SITE, host="localhost"))
+            probe_server(make_kit(tmp_path, KitRole.SITE, host="localhost"))
     assert raised.value.code == "untrusted_ca"
