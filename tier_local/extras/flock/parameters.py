@@ -9,16 +9,14 @@ import io
 import os
 import pickle
 import resource
-import subprocess
-import sys
-import tempfile
-from contextlib import suppress
-from pathlib import Path
+from contextlib import closing
+from functools import partial
 from typing import Literal
 
 import numpy as np
 
-from collegium.common.system.processes import MARK_VARIABLE, kill_group
+from collegium.common.system.isolation import IsolatedCallError, IsolatedWorker, Spawn
+from collegium.common.system.processes import MARK_VARIABLE
 from collegium.common.system.sandbox import NO_SANDBOX_VARIABLE, Sandbox
 from contracts.adapter.manifest import Manifest, Tensors
 from contracts.errors import ProtocolError
@@ -27,7 +25,8 @@ from tier_local.common.errors import InvalidInputError
 
 _TIMEOUT_S = 300
 _BASE_MEMORY_BYTES = 4 << 30
-_COPIES = 4
+_COPIES = 8
+"""Of the parameters in the child, which include those of its reply as base64 in JSON."""
 _BATCH_NORM_COUNTER = "num_batches_tracked"
 
 
@@ -59,35 +58,17 @@ def _run_child(action: Literal["load", "save"], manifest: Manifest, data: bytes)
     inherited = {
         name: os.environ[name] for name in (NO_SANDBOX_VARIABLE, MARK_VARIABLE) if name in os.environ
     }
-    # Files, because the child's limit on file sizes does not apply to pipes.
-    with (
-        tempfile.TemporaryFile() as output,
-        tempfile.TemporaryFile() as errors,
-        tempfile.TemporaryDirectory() as scratch,
-    ):
-        sandbox = Sandbox(write=(Path(scratch),), isolated=True)
-        child = subprocess.Popen(
-            sandbox.command([sys.executable, "-I", "-m", __name__, action]),
-            stdin=subprocess.PIPE,
-            stdout=output,
-            stderr=errors,
-            env=inherited | {"OMP_NUM_THREADS": "1"},
-            cwd=scratch,
-            start_new_session=True,
-        )
-        try:
-            with suppress(subprocess.TimeoutExpired):
-                child.communicate(manifest.model_dump_json().encode() + b"\n" + data, _TIMEOUT_S)
-        finally:
-            kill_group(child)
-        if child.returncode:
-            errors.seek(0)
-            cause = (
-                errors.read().decode(errors="replace").strip().rpartition("\n")[2] or "timed out or crashed"
-            )
-            raise InvalidInputError(f"cannot {action} the parameters: {sanitize_excerpt(cause)}")
-        output.seek(0)
-        return output.read()
+    environment = inherited | {"OMP_NUM_THREADS": "1", "PYTHONNOUSERSITE": "1"}
+    with open(os.devnull, "wb") as output:
+        process = Spawn("FLock's parameters", environment, Sandbox(isolated=True), output)
+        max_reply_bytes = 2 * compute_max_bytes(manifest)
+        with closing(IsolatedWorker(partial(_prepare_child, manifest), process, max_reply_bytes)) as worker:
+            try:
+                return worker.call(partial(_convert, action, data=data), bytes, _TIMEOUT_S)
+            except IsolatedCallError as error:
+                raise InvalidInputError(
+                    f"cannot {action} the parameters: {sanitize_excerpt(str(error))}"
+                ) from None
 
 
 def _convert(action: str, manifest: Manifest, data: bytes) -> bytes:
@@ -101,15 +82,18 @@ def _convert(action: str, manifest: Manifest, data: bytes) -> bytes:
     try:
         loaded = torch.load(io.BytesIO(data), map_location="cpu", weights_only=True)
     except pickle.UnpicklingError:
-        sys.exit("they are not a file of torch.save that holds only tensors")
+        raise IsolatedCallError(
+            "they are not a file of torch.save that holds only tensors", "invalid_input"
+        ) from None
     tensors = {name: each for name, each in loaded.items() if not name.endswith(_BATCH_NORM_COUNTER)}
     return manifest.encode(
         {name: np.atleast_1d(each.detach().float().numpy()) for name, each in tensors.items()}
     )
 
 
-def _main(action: str) -> None:
-    manifest = Manifest.model_validate_json(sys.stdin.buffer.readline())
+def _prepare_child(manifest: Manifest) -> Manifest:
+    """Limit the child's resources, and move it to the only folder that it may access."""
+    os.chdir(os.environ["TMPDIR"])
     max_bytes = compute_max_bytes(manifest)
     limits = {
         resource.RLIMIT_DATA: _BASE_MEMORY_BYTES + _COPIES * max_bytes,
@@ -118,8 +102,4 @@ def _main(action: str) -> None:
     }
     for name, limit in limits.items():
         resource.setrlimit(name, (limit, limit))
-    sys.stdout.buffer.write(_convert(action, manifest, sys.stdin.buffer.read()))
-
-
-if __name__ == "__main__":
-    _main(sys.argv[1])
+    return manifest
