@@ -2,9 +2,9 @@
 
 import math
 import random
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
@@ -15,6 +15,7 @@ from deploy.demo.profile import DEMO_PARAMETERS, Profile
 from tier_local.common.errors import InvalidInputError, RecordsTooLongError
 from tier_local.learning.data.layout import parse_assignments
 from tier_local.learning.data.row_files import Row, RowFile
+from tier_local.learning.data.tables import MemoryTable
 from tier_local.learning.models.model_size import count_parameters, recommend_learning_rate
 from tier_local.learning.models.tokenizer import load_tokenizer
 from tier_local.learning.tasks import drafting
@@ -77,31 +78,20 @@ class DemoSize:
         return cls(steps, min(_MAX_BATCH_SIZE, trained_records // steps), heldout, test)
 
 
-@dataclass(frozen=True)
-class SampledRows(RowFile):
-    """A ``RowFile`` restricted to a uniform random sample of its rows."""
+def sample_rows(path: Path, max_rows: int = _MAX_ROWS) -> MemoryTable:
+    """Return a uniform sample of a file's rows, in file order and with a fixed seed.
 
-    sampled: tuple[Row, ...] = field(default=(), compare=False)
-
-    @classmethod
-    def sample(cls, path: Path, max_rows: int = _MAX_ROWS) -> "SampledRows":
-        """Sample at most ``max_rows`` rows of a file, with a fixed seed.
-
-        Raises:
-            InvalidInputError: The file is unreadable or empty.
-        """
-        file, rng = RowFile.detect(path), random.Random(1)
-        sampled: list[Row] = []
-        # Reservoir sampling (Algorithm R, Vitter 1985).
-        for number, row in enumerate(file.rows()):
-            position = number if number < max_rows else rng.randrange(number + 1)
-            if position < max_rows:
-                sampled[position : position + 1] = [row]
-        return cls(**vars(file), sampled=tuple(sorted(sampled, key=lambda row: row.number)))
-
-    def rows(self) -> Iterator[Row]:
-        """Yield the sampled rows in file order."""
-        yield from self.sampled
+    Raises:
+        InvalidInputError: The file is unreadable or empty.
+    """
+    file, rng = RowFile.detect(path), random.Random(1)
+    sampled: list[Row] = []
+    # Reservoir sampling (Algorithm R, Vitter 1985).
+    for number, row in enumerate(file.rows()):
+        position = number if number < max_rows else rng.randrange(number + 1)
+        if position < max_rows:
+            sampled[position : position + 1] = [row]
+    return MemoryTable(**vars(file), content=sorted(sampled, key=lambda row: row.number))
 
 
 @dataclass(frozen=True)
@@ -120,7 +110,7 @@ class CustomData:
     model: str
     one_row_per_person: bool = False
 
-    def draft(self, profile: Profile, model_cache: Path) -> tuple[Task, RowFile, dict[str, object]]:
+    def draft(self, profile: Profile, model_cache: Path) -> tuple[Task, MemoryTable, dict[str, object]]:
         """Return the task, the sample of rows to simulate, and the changes to the policy that it needs.
 
         Also downloads or copies the base model into ``model_cache``.
@@ -129,7 +119,7 @@ class CustomData:
             InvalidInputError: The file or the model cannot be used.
             CommandError: The model does not fit into memory.
         """
-        rows = SampledRows.sample(self.file)
+        rows = sample_rows(self.file)
         draft = partial(
             drafting.draft,
             [rows],
@@ -155,7 +145,7 @@ class CustomData:
             passes_per_record=len(labels) if any(len(tokenizer.tokenize(each)) > 1 for each in labels) else 1,
         )
         # The test set will be the tenth of the records that each hospital sets aside.
-        checked = task.check([rows := SampledRows.sample(self.file, 10 * workload.test_records)])
+        checked = task.check([rows := sample_rows(self.file, 10 * workload.test_records)])
         if (patients := len(set(checked.patients or checked.lines))) < _MIN_PATIENTS:
             raise InvalidInputError(
                 f"{self.file} has {patients} usable records of distinct patients, but the demo needs "

@@ -46,7 +46,7 @@ def test_conversations_are_drafted_evaluated_by_round_and_shown(tmp_path: Path) 
             RoundSummary.model_construct(round=number, model_digest=built.spec.initial_adapter_digest)
         )
     hub = Mock(download=lambda _, file: shutil.copy(built.adapter_file, file))
-    result = evaluate_rounds(run, [replace(rows, sampled=rows.sampled[:10])], hub)
+    result = evaluate_rounds(run, [replace(rows, content=rows.content[:10])], hub)
 
     assert (result.metrics, list(result.models)) == (
         ["loss_nats"],

@@ -3,7 +3,7 @@
 import json
 from pathlib import Path
 
-from deploy.demo.custom_data import DemoSize, SampledRows
+from deploy.demo.custom_data import DemoSize, sample_rows
 
 PARAMETERS = 135_000_000
 
@@ -22,10 +22,10 @@ def test_workload_shrinks_for_large_models_and_long_records() -> None:
 def test_sample_spans_the_file_and_is_reproducible(tmp_path: Path) -> None:
     file = tmp_path / "records.jsonl"
     file.write_text("\n".join(json.dumps({"text": str(number)}) for number in range(1000)))
-    some = SampledRows.sample(file, 100)
+    some = sample_rows(file, 100)
     numbers = [row.number for row in some.rows()]
     assert len(numbers) == 100
     assert numbers == sorted(set(numbers))
     assert numbers[0] < 100 < 900 < numbers[-1]
-    assert list(SampledRows.sample(file, 100).rows()) == list(some.rows())
-    assert len(list(SampledRows.sample(file, 5000).rows())) == 1000
+    assert list(sample_rows(file, 100).rows()) == list(some.rows())
+    assert len(list(sample_rows(file, 5000).rows())) == 1000
