@@ -101,7 +101,7 @@ _CAUSES: dict[WaitCause | AbsenceCause | LocalCause, str] = {
     "plugin_not_approved": "has not approved the task's plugin",
     "no_records": "has not registered records for the task",
     "model_missing": "has not fetched the base model",
-    "statistics_only": "has approved only counts and validation",
+    "statistics_only": "has approved neither training nor voting",
     "outside_hours": "permits no work at this time",
     "policy_refused": "has a policy that forbids the work",
     "failed": "failed in its last attempt",
