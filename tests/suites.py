@@ -35,7 +35,7 @@ class Batch:
     """
 
     paths: tuple[str, ...]
-    minutes: int = 5
+    minutes: int
     subjects: tuple[str, ...] = ()
     marker: str | None = None
     excluded_markers: tuple[str, ...] = ()
@@ -69,6 +69,7 @@ _CORE = Batch(
         "integration/collegium/common/system/test_sandbox.py",
         "unit",
     ),
+    7,
     excluded_markers=("slow", "fault", "system"),
 )
 _SERVICES = Batch(
@@ -91,53 +92,116 @@ _SERVICES = Batch(
         "property",
         "unit",
     ),
+    24,
     processes=3,
 )
-_CONTAINER_TOOLS = ("var/tools/.containers",)
-_SOAK = Batch(("soak",), processes=1)
 
 SUITES: Mapping[str, Sequence[Batch]] = {
     "core": [_CORE],
     "services": [_SERVICES],
     # The simulated GPU changes PyTorch for the whole process.
-    "gpu": [Batch(("gpu",), shares_fixtures=False)],
+    "gpu": [
+        Batch(
+            ("gpu",),
+            5,
+            ("tier_local/common/devices.py", "tier_local/learning/training", "tier_local/learning/models"),
+            shares_fixtures=False,
+        )
+    ],
     "faults": [
         # Deadlines pass in real time here, so nothing may run beside these.
-        Batch(("faults/test_busy_machine.py",), processes=1),
-        Batch(("e2e", "integration/tier_global"), marker="fault"),
-        Batch(("integration",), marker="fault", processes=4),
+        Batch(("faults/test_busy_machine.py",), 5, ("tier_global/coordinator",), processes=1),
+        Batch(
+            ("e2e/test_demo.py", "e2e/test_misbehaving_networks.py", "integration/tier_global"),
+            6,
+            ("deploy/consortium", "tier_global/rounds", "tier_global/node"),
+            marker="fault",
+        ),
+        Batch(
+            (f"{_LOCAL}/nvflare", f"{_LOCAL}/site/workers"),
+            8,
+            ("tier_local/nvflare", "tier_local/server"),
+            marker="fault",
+            processes=4,
+        ),
         # These mostly wait for timeouts, so they all run at once.
-        Batch(("faults/test_killed_flower.py",), processes=4, shares_fixtures=False),
-        Batch(("faults",), processes=4),
-        Batch(("network",), processes=1),
+        Batch(
+            ("faults/test_killed_flower.py",),
+            5,
+            ("tier_global/flower", "orchestrator/rounds"),
+            processes=4,
+            shares_fixtures=False,
+        ),
+        Batch(
+            ("faults",),
+            10,
+            (
+                "orchestrator/worker",
+                "orchestrator/chain",
+                "collegium/common/chain",
+                "collegium/common/database",
+            ),
+            processes=4,
+        ),
+        Batch(("network",), 3, ("collegium/common/http",), processes=1),
     ],
     "system": [
-        Batch(("e2e/test_operator_guide.py", f"{_LOCAL}/test_train_document.py", "integration/examples")),
-        Batch(("e2e",)),
-        Batch((f"{_LOCAL}/nvflare/runners", f"{_LOCAL}/runners")),
-        Batch(("integration/tier_global", "integration/deploy")),
-        Batch(("browser",)),
-        Batch(("examples",), shares_fixtures=False),
+        Batch(
+            ("e2e/test_operator_guide.py", f"{_LOCAL}/test_train_document.py", "integration/examples"),
+            7,
+            (
+                "docs/tutorials",
+                "docs/how-to/operator-api.md",
+                "examples/risk-model",
+                "examples/csv-to-adapter",
+            ),
+        ),
+        Batch(("e2e",), 10, ("deploy/demo", "deploy/consortium/deployed", "tier_global/daemon")),
+        Batch(
+            (f"{_LOCAL}/nvflare/runners", f"{_LOCAL}/runners"),
+            4,
+            ("tier_local/nvflare", "tier_local/runners"),
+        ),
+        Batch(
+            ("integration/tier_global", "integration/deploy"), 5, ("tier_global/flower", "deploy/consortium")
+        ),
+        Batch(("browser",), 7, ("orchestrator/dashboard", "tier_local/hospital/static")),
+        Batch(("examples",), 8, ("examples",), shares_fixtures=False),
         Batch(
             ("compatibility",),
-            processes=1,
+            9,
+            ("contracts/evm/src", "collegium/common/chain"),
             prerequisites=("tests/compatibility/hardhat/node_modules/.ready",),
         ),
     ],
     "training": [
-        Batch((f"{_LOCAL}/learning/plugins", f"{_LOCAL}/extras")),
-        Batch((f"{_LOCAL}/learning",)),
-        Batch((_LOCAL,)),
+        Batch(
+            (f"{_LOCAL}/learning/plugins", f"{_LOCAL}/extras"),
+            6,
+            ("tier_local/learning/plugins", "tier_local/extras"),
+        ),
+        Batch((f"{_LOCAL}/learning",), 6, ("tier_local/learning",)),
+        Batch(
+            (_LOCAL,), 5, ("tier_local/cli", "tier_local/hospital", "tier_local/server", "tier_local/site")
+        ),
     ],
     "packaging": [
-        Batch(("deploy/containers/test_release.py",), processes=1),
-        Batch(("deploy/containers/test_kubernetes.py",), processes=1, prerequisites=_CONTAINER_TOOLS),
-        Batch(("deploy/containers",), processes=1, prerequisites=_CONTAINER_TOOLS),
-        Batch(("deploy/test_hub.py",), processes=1),
-        Batch(("deploy/test_pilot.py",), processes=1),
-        Batch(("deploy",), processes=1),
+        Batch(("deploy/containers/test_release.py",), 4, ("pyproject.toml", "constraints.txt"), processes=1),
+        Batch(
+            ("deploy/containers",),
+            15,
+            ("deploy/containers", "deploy/kubernetes"),
+            processes=1,
+            prerequisites=("var/tools/.containers",),
+        ),
+        Batch(("deploy/test_hub.py",), 6, ("deploy/hub", "deploy/proxy"), processes=1),
+        Batch(("deploy/test_pilot.py",), 6, ("deploy/install.sh", "deploy/install_packages.py"), processes=1),
+        Batch(("deploy",), 17, ("deploy/node", "collegium/common/machine"), processes=1),
     ],
-    "release": [Batch(("bench",), shares_fixtures=False), _SOAK],
+    "release": [
+        Batch(("bench",), 13, ("contracts/aggregation", "contracts/adapter"), shares_fixtures=False),
+        Batch(("soak",), 7, ("tier_global/daemon", "orchestrator/worker")),
+    ],
 }
 BATCHES = {f"{name}/{number}": batch for name, own in SUITES.items() for number, batch in enumerate(own, 1)}
 
