@@ -58,7 +58,7 @@ class Privacy(_StatusModel):
 
 
 class PrivacyBudget(Privacy):
-    """Privacy budget spent by all tasks at a hospital, and its limit."""
+    """An upper bound on what all tasks at a hospital have spent of any patient's budget, and its limit."""
 
     max_epsilon: Epsilon
 

@@ -68,7 +68,7 @@ from tier_local.site.final_models import iter_final_model
 from tier_local.site.gpu_queue import GpuLease
 from tier_local.site.offers import InboxState, read_offered_plugin
 from tier_local.site.permit import Inventory, LocalWork, SitePolicy
-from tier_local.site.policy import approval, consent, privacy_budget
+from tier_local.site.policy import approval, consent, patient_budgets, privacy_budget
 from tier_local.site.policy.egress import lock_egress_log
 from tier_local.site.policy.resources import select_permitted_device
 from tier_local.site.policy.schema import (
@@ -465,6 +465,11 @@ class Hospital:
                     "and this task's ε does not cover what other tasks reveal about the same patients."
                 )
                 warnings.append(Risk("waived_dataset", message))
+            elif spec.privacy is not None:
+                outlook, suffices = self._predict_budget(spec, grant, policy)
+                description.append(f"Budget:      {outlook}")
+                if not suffices:
+                    warnings.append(Risk("budget_spent", f"The privacy budget {outlook}."))
         return OfferReview(
             **dict(summary),
             planned_rounds=planned_rounds,
@@ -545,11 +550,42 @@ class Hospital:
         plugins.remove_plugin(digest, self.settings.model_cache)
 
     def read_privacy_budget(self) -> privacy_budget.BudgetReport:
-        """Return the ε spent by each task and in total, after verifying the egress log."""
+        """Return the ε spent by each task, and the highest total of a patient. Verifies the egress log."""
         state = self.settings.state_folder
         with lock_egress_log(state) as log:
             is_restored = privacy_budget.needs_recovery(state)
-            return privacy_budget.build_report(log.rows, self.read_policy(), needs_recovery=is_restored)
+            report = privacy_budget.build_report(log.rows, self.read_policy(), needs_recovery=is_restored)
+            if report.total is not None and len(report.tasks) > 1 and not is_restored:
+                with consent.open_ledger(state) as ledger:
+                    highest = patient_budgets.compute_highest_total(log.rows, ledger, report.total.delta)
+                report.total = report.total.model_copy(update={"epsilon": min(highest, report.total.epsilon)})
+        return report
+
+    def _predict_budget(self, spec: TaskSpec, grant: Grant, policy: Policy) -> tuple[str, bool]:
+        """Say for how many patients the budget covers a private task, and return whether that is all."""
+        assert spec.privacy is not None
+        state, folder = self.settings.state_folder, self.settings.find_datasets().get(grant.dataset)
+        patients = (
+            {each.patient for each in self._open(folder).read_all() if each.patient} if folder else set()
+        )
+        try:
+            with lock_egress_log(state) as log, consent.open_ledger(state) as ledger:
+                budgets = patient_budgets.PatientBudgets(
+                    log.rows, policy, spec.digest, spec.privacy, grant.uses
+                )
+                budgets.require_room()
+                hashes = set(map(ledger.keyed_hash, patients))
+                spent = budgets.find_spent(ledger, hashes or ledger.list_private_patients())
+        except PolicyRefusalError as error:
+            return f"does not suffice, so your site will refuse the task: {error.detail}", False
+        if spec.privacy.unit == "record":
+            return "suffices, even if the same people were in all earlier tasks", True
+        if patients:
+            covered = f"{len(patients) - len(spent)} of the {len(patients)} patients in {grant.dataset}"
+        else:
+            covered = f"all but {len(spent)} patients of earlier tasks" if spent else "every patient"
+        consequence = ". Your site leaves the others out, and tells nobody" if spent else ""
+        return f"suffices for {covered}{consequence}", not spent
 
     def recover_privacy_budget(self, old_state: Path | None, later_tasks: Sequence[TaskSpec]) -> None:
         """Let a site work again after a restore, or after its egress log was damaged.
@@ -657,27 +693,32 @@ class Hospital:
         return Evaluation.model_validate_json((self.find_results(digest) / COMPARISON_FILE).read_bytes())
 
     def recalibrate_model(
-        self, digest: str, adapter: str, file: Path, mapping: SiteMapping, progress: Callable[[str], None]
+        self,
+        digest: str,
+        adapter: str | None,
+        file: Path,
+        mapping: SiteMapping,
+        progress: Callable[[str], None],
     ) -> Calibration | None:
         """Fit the risks of one of the hospital's own models to a file with outcomes, for later exports."""
         from tier_local.learning.run import Run
 
         run = Run.load(self.find_results(digest), self.settings.model_cache)
         self._require_plugin(run.spec)
-        progress(f"recalibrating {adapter}")
+        progress(f"recalibrating {adapter or run.default_adapter}")
         fitted = run.recalibrate(file, mapping=mapping.to_tables(), adapter=adapter)
         (run.folder / EXPORT_FILE).unlink(missing_ok=True)
         return fitted
 
     def export_model(
-        self, digest: str, adapter: str, progress: Callable[[str], None], *, merged: bool
+        self, digest: str, adapter: str | None, progress: Callable[[str], None], *, merged: bool
     ) -> None:
         """Export one of the hospital's own models to `EXPORT_FILE` among the task's results."""
         from tier_local.learning.run import Run
 
         run = Run.load(self.find_results(digest), self.settings.model_cache)
         self._require_plugin(run.spec)
-        progress(f"exporting {adapter}")
+        progress(f"exporting {adapter or run.default_adapter}")
         # After a failure, nobody must take an earlier export for this one.
         (run.folder / EXPORT_FILE).unlink(missing_ok=True)
         with (

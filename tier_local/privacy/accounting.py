@@ -8,13 +8,16 @@ expensive of the three, plus the statistics, which count everyone. Training incl
 patients' labels. A validation is charged to the held-out patients as a vote, although it leaves them out:
 the noise of existing specs was chosen that way.
 
-Opacus imports torch, so it is imported only when needed.
+Opacus imports torch, so it is imported only when needed. Totals, which a hospital's API shows, do without.
 """
 
+import importlib.util
 import math
 import warnings
 from collections.abc import Callable, Iterable
-from functools import lru_cache
+from functools import cache, lru_cache
+from importlib.metadata import distribution
+from types import ModuleType
 from typing import Any, NamedTuple, Self
 
 import numpy as np
@@ -128,22 +131,30 @@ def _compute_prv_epsilon(history: _History, delta: float) -> float:
     return max(0.0, min(loose, tight))
 
 
+@cache
+def _load_rdp_analysis() -> ModuleType:
+    """Load `opacus.accountants.analysis.rdp`, which needs only NumPy and SciPy, without its package."""
+    file = distribution("opacus").locate_file("opacus/accountants/analysis/rdp.py")
+    spec = importlib.util.spec_from_file_location("opacus_rdp", str(file))
+    assert spec is not None
+    assert spec.loader is not None
+    spec.loader.exec_module(module := importlib.util.module_from_spec(spec))
+    return module
+
+
 @lru_cache(maxsize=1024)
 def _compute_rdp(history: _History) -> Any:
-    from opacus.accountants.analysis.rdp import compute_rdp
-
     costs = (
-        compute_rdp(q=rate, noise_multiplier=noise, steps=count, orders=_ORDERS)
+        _load_rdp_analysis().compute_rdp(q=rate, noise_multiplier=noise, steps=count, orders=_ORDERS)
         for noise, rate, count in history
     )
     return sum(costs, np.zeros(len(_ORDERS)))
 
 
 def _convert_rdp(rdp: Any, delta: float) -> float:
-    from opacus.accountants.analysis.rdp import get_privacy_spent
-
     with warnings.catch_warnings(action="ignore", category=UserWarning):
-        return max(0.0, float(get_privacy_spent(orders=_ORDERS, rdp=rdp, delta=delta)[0]))
+        epsilon, _ = _load_rdp_analysis().get_privacy_spent(orders=_ORDERS, rdp=rdp, delta=delta)
+    return max(0.0, float(epsilon))
 
 
 def _find_noise(build_history: Callable[[float], _History], epsilon: float, delta: float) -> float:

@@ -203,17 +203,17 @@ class _Private(Mechanism):
     defers_masked_results = True
 
     def admit(self, policy: Policy, count: int) -> None:
-        with self._scope.lock_log() as (log, _):
-            self._open_account(policy, log).require(self._scope.use, count)
         if problem := find_epsilon_violation(self._settings):
             raise PolicyRefusalError(Rule.PRIVACY, problem)
+        with self._scope.lock_log() as (log, _):
+            self._open_account(policy, log).require(self._scope.use, count)
         if self._settings.unit == "patient" and not RecordStore(self._scope).names_patients():
             raise PolicyRefusalError(Rule.PRIVACY, "register the records with a patient column")
 
     def select(self, read: Callable[[Part], SiteDataset], begin: Callable[[int], object]) -> Selection:
         # A refusal has no noise, so it must not depend on how many records the task finds usable.
         begin((store := RecordStore(self._scope)).count_lines())
-        selection = store.select(read)
+        selection = self._enroll(store.select(read))
         if self._scope.use == "statistics":
             return selection
         return replace(
@@ -319,6 +319,29 @@ class _Private(Mechanism):
         with consent.open_ledger(self._scope.site.state_folder) as ledger:
             offsets = ledger.find_offsets(self._scope.spec.digest)
         return None if offsets is None else np.array(offsets)
+
+    def _enroll(self, selection: Selection) -> Selection:
+        """Leave out the patients whose own budgets do not cover the task. Only the hospital learns of it."""
+        scope, excluded = self._scope, selection.excluded
+        if self._settings.unit == "record":
+            return selection
+        records = (*selection.records, *excluded.withdrawn, *excluded.unusable)
+        patients, policy = {each.get_unit_id("patient") for each in records}, scope.require_policy()
+        # With the log locked, so that two tasks cannot both reserve what is left of a patient's budget.
+        with scope.lock_log() as (log, _), consent.open_ledger(scope.site.state_folder) as ledger:
+            enrolled = self._open_account(policy, log).enroll(ledger, scope.use, patients)
+        if enrolled == patients:
+            return selection
+        scope.site.log_locally(f"left out {len(patients - enrolled)} patients whose privacy budget is spent")
+        training, heldout, test = (
+            part.filter([each.patient in enrolled for each in part.records]) for part in selection.parts
+        )
+        withdrawn, unusable = (
+            [each for each in part if each.patient in enrolled]
+            for part in (excluded.withdrawn, excluded.unusable)
+        )
+        excluded = replace(excluded, withdrawn=withdrawn, unusable=unusable)
+        return replace(selection, training=training, heldout=heldout, test=test, excluded=excluded)
 
     def _claim(self, dataset: SiteDataset, use: JobKind) -> SiteDataset:
         """Reserve the patients for a use, and leave out those that another use in the task has taken."""

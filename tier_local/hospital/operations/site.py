@@ -260,7 +260,8 @@ def _describe_budget(report: BudgetReport) -> Iterator[str]:
         )
     if total := report.total:
         yield (
-            f"all tasks: ε {total.epsilon:.2f} of {total.max_epsilon:g} per {total.unit} (δ {total.delta:g})"
+            f"highest total: ε {total.epsilon:.2f} of {total.max_epsilon:g} per {total.unit} "
+            f"(δ {total.delta:g})"
         )
     if report.unprotected_releases:
         yield f"No ε covers the {report.unprotected_releases} results that other tasks sent without noise."
@@ -270,7 +271,7 @@ def _describe_budget(report: BudgetReport) -> Iterator[str]:
     route="GET /v1/privacy", command="budget", scope=Scope.READ, for_reviewers=True, output=_format_budget
 )
 def get_privacy_budget(hospital: Hospital) -> BudgetReport:
-    """Show the ε spent by each task and in total, with its unit and its limit."""
+    """Show the ε spent by each task and the highest total of any patient, with their limits."""
     return hospital.read_privacy_budget()
 
 

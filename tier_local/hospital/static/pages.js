@@ -83,7 +83,7 @@ export async function privacy({ argument: cursor }) {
   const events = log.items.map(({ number, entry }) => [number, formatTime(entry.time_unix_s), linkTask(tasks, entry.task_digest), EVENTS[entry.kind]?.(entry) ?? entry.kind]);
   return {
     title: "Budget and egress",
-    lead: budget.total ? `Private tasks have spent ε = ${spent(budget.total)}.` : "No private task has spent any budget.",
+    lead: budget.total ? `The highest total over all private tasks is ε = ${spent(budget.total)}.` : "No private task has spent any budget.",
     content: [
       budget.needs_recovery && note("bad", "These values come from a backup. Private tasks are refused until the budget is recovered."),
       budget.unprotected_releases > 0 && note("warn", `${budget.unprotected_releases} result(s) were sent without differential privacy. No ε covers them.`),

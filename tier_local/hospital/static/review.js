@@ -101,7 +101,7 @@ export async function review({ argument, token, refresh }) {
     (found) => describePlugin(found, policy.plugins?.includes(task.plugin)),
     (error) => (error.status === 404 ? null : card("Its plugin", body(errorNote(error.message)))));
   const mayDecide = ["review", "policy"].includes(token.scope);
-  const spent = `Private tasks have spent ε = ${(budget.total?.epsilon ?? 0).toFixed(2)} of the hospital's limit of ${policy.privacy.max_total_epsilon}.`;
+  const spent = `Each patient has a budget of ε = ${policy.privacy.max_total_epsilon}. The most that one has spent is ${(budget.total?.epsilon ?? 0).toFixed(2)}.`;
   return {
     title: task.name,
     tag: stateTag(task),

@@ -2,7 +2,7 @@
 
 The ledger is a SQLite database that never leaves the hospital. It stores keyed hashes, not text. A round
 counts as using every record that it could sample from, even if its steps drew only some. The ledger also
-holds private tasks' noisy label offsets.
+holds private tasks' patients, whose budgets they have used, and their noisy label offsets.
 
 Invariants:
 
@@ -18,11 +18,12 @@ import hmac
 import json
 import os
 import sqlite3
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import astuple, dataclass, replace
 from pathlib import Path
-from typing import Literal
+from typing import Literal, NamedTuple, Self
 
 from collegium.common.system.files import atomic_write
 from contracts.digests import sha256_digest
@@ -40,8 +41,13 @@ _HASH_BYTES = 16
 _LOCK_TIMEOUT_S = 60.0
 _PATIENT_HASH_VERSION = 2
 """Raise it when `normalize_patient_id` changes, because earlier opt-outs may then match nobody."""
-_MARKED_COLUMNS = {"key": "fingerprint", "withdrawn": "hash", "withdrawn_patients": "hash"}
-"""The tables that only grow, and whose loss would bring withdrawn records back."""
+_MARKED_COLUMNS = {
+    "key": "fingerprint",
+    "withdrawn": "hash",
+    "withdrawn_patients": "hash",
+    "participants": "entry",
+}
+"""The tables that only grow, and whose loss would bring withdrawn records or spent budget back."""
 _TABLES = """
 CREATE TABLE IF NOT EXISTS key (fingerprint BLOB NOT NULL);
 CREATE TABLE IF NOT EXISTS withdrawn (hash BLOB PRIMARY KEY, time_unix_s INTEGER NOT NULL);
@@ -57,7 +63,21 @@ CREATE TABLE IF NOT EXISTS uses (
 CREATE TABLE IF NOT EXISTS vote_groups (min_records INTEGER NOT NULL, hashes BLOB NOT NULL);
 CREATE TABLE IF NOT EXISTS private_uses (task TEXT, unit BLOB, use TEXT, PRIMARY KEY (task, unit));
 CREATE TABLE IF NOT EXISTS private_offsets (task TEXT PRIMARY KEY, offsets TEXT NOT NULL);
+-- An entry is a `Participation` as a line of JSON, and then the hashes of the patients that it adds.
+CREATE TABLE IF NOT EXISTS participants (entry BLOB NOT NULL);
 """
+
+
+class Participation(NamedTuple):
+    """A way to take part in a private task: in its statistics, or else in its training, votes or tests."""
+
+    task_digest: str
+    is_statistics: bool
+
+    @classmethod
+    def from_use(cls, task_digest: str, use: JobKind) -> Self:
+        """Return the participation that a kind of job stands for."""
+        return cls(task_digest, use == "statistics")
 
 
 @dataclass(frozen=True)
@@ -245,6 +265,22 @@ class ConsentLedger:
         )
         return [uses[each] == use for each in hashes]
 
+    def read_participants(self) -> dict[Participation, set[bytes]]:
+        """Return who took part in each private task, as the `keyed_hash` of each patient's hash."""
+        return _read_participants(self._database)
+
+    def list_private_patients(self) -> set[bytes]:
+        """Return everyone who is in `read_participants`."""
+        return set[bytes]().union(*self.read_participants().values())
+
+    def add_participants(self, participation: Participation, hashes: set[bytes]) -> None:
+        """Store that these patients take part in a private task, or that it has found nobody to take part."""
+        known = self.read_participants().get(participation)
+        if known is None or (hashes := hashes - known):
+            entry = b"".join([json.dumps(participation).encode(), b"\n", *sorted(hashes)])
+            self._added["participants"].add(entry)
+            self._database.execute("INSERT INTO participants VALUES (?)", [entry])
+
     def add_offsets(self, task_digest: str, offsets: Sequence[float]) -> None:
         """Store a private task's noisy label offsets, unless it has some: its ε covers only one draw."""
         row = task_digest, json.dumps(offsets)
@@ -256,25 +292,28 @@ class ConsentLedger:
         return next((json.loads(text) for (text,) in rows), None)
 
     def copy_private_state(self, folder: Path) -> None:
-        """Add the reservations, label offsets and withdrawals of a newer copy, if `folder` has one."""
+        """Add the private tasks' state and the withdrawals of a newer copy, if `folder` has one."""
         if (file := folder.resolve() / LEDGER_FILE).exists():
             with closing(sqlite3.connect(f"{file.as_uri()}?mode=ro", uri=True)) as other:
                 _require_current_hashes(other, file)
                 rows = other.execute("SELECT * FROM private_uses").fetchall()
+                participants = _read_participants(other)
                 records = dict(other.execute("SELECT hash, time_unix_s FROM withdrawn"))
                 patients = dict(other.execute("SELECT hash, time_unix_s FROM withdrawn_patients"))
                 for task_digest, text in other.execute("SELECT * FROM private_offsets"):
                     self.add_offsets(task_digest, json.loads(text))
-            if (rows or records or patients) and (folder / KEY_FILE).read_bytes() != self._key:
+            if (participants or records or patients) and (folder / KEY_FILE).read_bytes() != self._key:
                 raise PolicyRefusalError(Rule.CONSENT, f"{file} has another key than this site's ledger")
             self._add_private_uses(rows)
+            for participation, hashes in participants.items():
+                self.add_participants(participation, hashes)
             for each, time_unix_s in records.items():
                 self.withdraw({each}, time_unix_s)
             for each, time_unix_s in patients.items():
                 self.withdraw_patients([each], time_unix_s)
 
     def verify(self, marks: Marks) -> list[Mark]:
-        """Return the marks for the key and the withdrawals as they are now.
+        """Return the marks for the key, the withdrawals and the participants as they are now.
 
         Raises:
             ValueError: They lack something that `marks` cover, or that this transaction has added.
@@ -379,6 +418,18 @@ def _require_marks(ledger: ConsentLedger, marks: Marks, folder: Path) -> list[Ma
             f"latest backup's ledger back, delete {folder / MARKS_FOLDER}/ledger-*, and repeat all "
             "later opt-outs",
         ) from None
+
+
+def _read_participants(database: sqlite3.Connection) -> dict[Participation, set[bytes]]:
+    found = defaultdict[Participation, set[bytes]](set)
+    if database.execute("PRAGMA table_info(participants)").fetchall():
+        for (entry,) in database.execute("SELECT entry FROM participants"):
+            header, _, joined = entry.partition(b"\n")
+            found[Participation(*json.loads(header))].update(_split_hashes(joined))
+    # Release 0.2.0 stored only these reservations.
+    for task_digest, unit in database.execute("SELECT task, unit FROM private_uses"):
+        found[Participation(task_digest, is_statistics=False)].add(unit)
+    return dict(found)
 
 
 def _split_hashes(joined: bytes) -> Iterator[bytes]:

@@ -125,7 +125,7 @@ class PrivacyEvent(_Entry):
     """Whether it stands for work whose own rows may have been lost with the machine."""
     task_total: Privacy
     dataset_total: Privacy
-    """Of all data sets together. Both totals include this charge."""
+    """An upper bound on every patient's total, in all data sets. Both totals include this charge."""
 
 
 class RetryEvent(_Entry):

@@ -1,6 +1,4 @@
-"""A hospital's privacy budget per task and in total, kept as rows of its egress log.
-
-The total spans all data sets, because a site cannot tell that two identifiers belong to different people.
+"""A hospital's privacy budget per task, kept as rows of its egress log. `patient_budgets` has the totals.
 
 A charge is on disk before a record is parsed, and pays for one release, whose row names it. Work that is
 killed has released nothing, so the next attempt takes over its charge and draws fresh noise. Only the label
@@ -29,7 +27,7 @@ from contracts.task import TaskSpec
 from contracts.task.privacy import DifferentialPrivacy
 from tier_local.common.errors import InvalidInputError, PolicyRefusalError
 from tier_local.common.rules import Rule
-from tier_local.privacy.accounting import Usage, compose_tasks, compute_epsilon
+from tier_local.privacy.accounting import Usage, compute_epsilon
 from tier_local.site.policy import consent, egress
 from tier_local.site.policy.budgets import MAX_FREE_RETRIES
 from tier_local.site.policy.egress import (
@@ -41,6 +39,7 @@ from tier_local.site.policy.egress import (
     select_events,
 )
 from tier_local.site.policy.marks import Mark, Marks
+from tier_local.site.policy.patient_budgets import PatientBudgets, sum_usage
 from tier_local.site.policy.schema import ROOT_DATASET, Policy
 
 RESTORED_FILE = "restored-from-backup"
@@ -65,7 +64,7 @@ class TaskBudget(Privacy):
 
 
 class HospitalBudget(Privacy):
-    """The ε that all private tasks have spent, and the policy's limit."""
+    """The most that all private tasks together have spent of one patient's ε, and the policy's limit."""
 
     max_epsilon: float
 
@@ -98,17 +97,14 @@ class TaskAccount:
     def released(self) -> Usage:
         """The work whose results have been sent."""
         used = _list_used_charges(self.log.rows)
-        return _sum_usage(event for number, event in self._charges.items() if number in used)
+        return sum_usage(event for number, event in self._charges.items() if number in used)
 
     def require(self, use: JobKind, count: int) -> None:
-        """Raise `PolicyRefusalError` unless this many more steps or jobs could be released.
-
-        Training also needs room for the rest of the task, which is worth little if it stops halfway.
-        """
+        """Raise `PolicyRefusalError` unless this many more steps or jobs could be released."""
         spent = _list_used_charges(self.log.rows) | _list_worn_charges(self.log.rows)
-        usage = _sum_usage(event for number, event in self._charges.items() if number in spent)
-        usage = self._add(usage, use, count)
-        self._check_total(usage._replace(train=self.settings.max_steps) if use == "train" else usage)
+        usage = sum_usage(event for number, event in self._charges.items() if number in spent)
+        self._add(usage, use, count)
+        self._require_total(use)
 
     def charge_attempt(self, use: JobKind, count: int, now_unix_s: int) -> None:
         """Log an attempt at this work: as a retry under an unused charge, or else with a new charge.
@@ -144,9 +140,17 @@ class TaskAccount:
         sent = select_events(self.log.rows, EgressEvent)
         return next((each.charge for each in sent if each.result_id == result_id), None)
 
+    def enroll(self, ledger: consent.ConsentLedger, use: JobKind, patients: set[bytes]) -> set[bytes]:
+        """Reserve the task's ε in the budgets of the patients who can afford it, and return those."""
+        hashes = {ledger.keyed_hash(each): each for each in patients}
+        spent = set() if self.has_waiver else self._view_patients(use).find_spent(ledger, hashes.keys())
+        enrolled = hashes.keys() - spent
+        ledger.add_participants(consent.Participation.from_use(self.task_digest, use), enrolled)
+        return {hashes[each] for each in enrolled}
+
     def exhaust(self, now_unix_s: int) -> None:
         """Charge the rest of the task's budget, even beyond the hospital's, and leave no charge unused."""
-        spent, limits = _sum_usage(self._charges.values()), Usage.from_limits(self.settings)
+        spent, limits = sum_usage(self._charges.values()), Usage.from_limits(self.settings)
         for use in _USES:
             self._append(use, getattr(limits, use) - getattr(spent, use), now_unix_s, is_assumed=True)
 
@@ -170,8 +174,15 @@ class TaskAccount:
         ]
 
     def _charge_anew(self, use: JobKind, count: int, now_unix_s: int) -> int:
-        self._check_total(self._add(_sum_usage(self._charges.values()), use, count))
+        self._require_total(use)
         return self._append(use, count, now_unix_s)
+
+    def _view_patients(self, use: JobKind) -> PatientBudgets:
+        return PatientBudgets(self.log.rows, self.policy, self.task_digest, self.settings, [use])
+
+    def _require_total(self, use: JobKind) -> None:
+        if not self.has_waiver:
+            self._view_patients(use).require_room()
 
     def _add(self, usage: Usage, use: JobKind, count: int) -> Usage:
         total, limit = getattr(usage, use) + count, getattr(Usage.from_limits(self.settings), use)
@@ -181,33 +192,13 @@ class TaskAccount:
             )
         return usage._replace(**{use: total})
 
-    def _check_total(self, usage: Usage) -> None:
-        if self.has_waiver:
-            return
-        limits = self.policy.privacy
-        if (epsilon := self._compute_total(usage).epsilon) > limits.max_total_epsilon:
-            raise PolicyRefusalError(
-                Rule.PRIVACY_BUDGET,
-                f"all tasks together would reach ε = {epsilon:.2f}, "
-                f"but privacy.max_total_epsilon is {limits.max_total_epsilon:g}",
-            )
-
-    def _compute_total(self, usage: Usage) -> Privacy:
-        events = select_events(self.log.rows, PrivacyEvent)
-        # Those of a task's first charge, so that no later row can make what it has spent look cheaper.
-        settings = {each.task_digest: each.settings for each in reversed(events)}
-        settings[self.task_digest] = self.settings
-        usages = {task: _sum_usage(each for each in events if each.task_digest == task) for task in settings}
-        usages[self.task_digest] = usage
-        delta = self.policy.privacy.delta
-        return Privacy(
-            epsilon=compose_tasks(((settings[task], usages[task]) for task in settings), delta),
-            delta=delta,
-            unit="patient" if all(each.unit == "patient" for each in settings.values()) else "record",
-        )
-
     def _append(self, use: JobKind, count: int, now_unix_s: int, *, is_assumed: bool = False) -> int:
-        settings, usage = self.settings, self._add(_sum_usage(self._charges.values()), use, count)
+        settings, usage = self.settings, self._add(sum_usage(self._charges.values()), use, count)
+        total = self._view_patients(use).compute_sum(usage)
+        if not (self.has_waiver or is_assumed):
+            # Nobody takes part beyond the limit. The exact total would tell the server whom two tasks share.
+            limit = self.policy.privacy.max_total_epsilon
+            total = total.model_copy(update={"epsilon": min(total.epsilon, limit)})
         event = PrivacyEvent(
             time_unix_s=now_unix_s,
             task_digest=self.task_digest,
@@ -221,18 +212,18 @@ class TaskAccount:
             task_total=Privacy(
                 epsilon=compute_epsilon(settings, usage), delta=settings.delta, unit=settings.unit
             ),
-            dataset_total=self._compute_total(usage),
+            dataset_total=total,
         )
         self.log.append(event)
         return len(_list_charges(self.log.rows))
 
 
 def build_report(rows: Sequence[EgressRow], policy: Policy, *, needs_recovery: bool = False) -> BudgetReport:
-    """Summarize the budget from the totals in an egress log's rows, without loading an accountant."""
+    """Summarize the budget from an egress log's rows. Its total is a bound that depends on no patient."""
     events, tasks = select_events(rows, PrivacyEvent), []
     for digest, latest in {each.task_digest: each for each in events}.items():
         own = [each for each in events if each.task_digest == digest]
-        usage = _sum_usage(own)
+        usage = sum_usage(own)
         tasks.append(
             TaskBudget(
                 **dict(_select_highest([each.task_total for each in own])),
@@ -367,10 +358,3 @@ def _list_worn_charges(rows: Sequence[EgressRow]) -> set[int]:
 def _select_highest(totals: Sequence[Privacy]) -> Privacy:
     """Return the newest total with the highest ε of all, so that no appended row can lower it."""
     return totals[-1].model_copy(update={"epsilon": max(each.epsilon for each in totals)})
-
-
-def _sum_usage(events: Iterable[PrivacyEvent]) -> Usage:
-    counts = Counter[str]()
-    for event in events:
-        counts[event.use] += event.count
-    return Usage(**counts)

@@ -181,7 +181,7 @@ class PrivacyLimits(_PolicyModel):
     delta: Annotated[TargetDelta, _cap(MAX_DELTA)]
     max_epsilon_per_task: Annotated[float, Field(gt=0), _cap(MAX_EPSILON_PER_TASK)]
     max_total_epsilon: Annotated[float, Field(gt=0), _cap(MAX_TOTAL_EPSILON)]
-    """The budget of all tasks together, whatever their data sets. It never renews."""
+    """Each patient's budget for all tasks together, whatever their data sets. It never renews."""
 
 
 class SecureAggregation(_PolicyModel):

@@ -1,12 +1,16 @@
 """A hospital's privacy budget: what is charged, what is refused, and what survives kills and restores."""
 
 import copy
+import json
 import shutil
+import sqlite3
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from contracts.digests import ZERO_DIGEST
 from contracts.job import JobKind
 from tests.integration.collegium.common.machine.test_backup import back_up, restore
 from tests.support.devices import run_doctor
@@ -18,14 +22,21 @@ from tests.support.task_specs import changed
 from tier_local.common.rules import Rule
 from tier_local.hospital.hospital import Hospital
 from tier_local.hospital.pause import pause_site, resume_site
+from tier_local.learning.data.records import Record
 from tier_local.learning.training.learner import Learner
 from tier_local.messages import UpdateReply
+from tier_local.privacy.accounting import Usage, compose_tasks
 from tier_local.site.checkpoints import delete_checkpoints
 from tier_local.site.policy.approval import approve_task
 from tier_local.site.policy.budgets import MAX_FREE_RETRIES
+from tier_local.site.policy.consent import LEDGER_FILE, ConsentLedger, RoundInfo
 from tier_local.site.policy.egress import EgressEvent, PrivacyEvent, lock_egress_log, read_rows, select_events
+from tier_local.site.policy.egress_summary import summarize_egress
+from tier_local.site.policy.privacy_budget import TaskAccount
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
+ONE_TASK = 7.5
+"""A total that pays for the module's task once, but not twice."""
 
 
 @pytest.fixture(scope="module")
@@ -131,8 +142,9 @@ def test_a_few_replays_are_free_but_not_any_number(site: Site, task: DraftedTask
     assert [work_anew(site, task), work_anew(site, task)] == [None, Rule.PRIVACY_BUDGET]
 
 
-def test_an_appended_row_cannot_make_spent_budget_cheaper(site: Site, task: DraftedTask) -> None:
-    site.hospital.change_policy({"privacy": PRIVACY_LIMITS | {"max_total_epsilon": 7}}, None)
+def test_an_appended_row_cannot_make_spent_budget_cheaper(
+    site: Site, task: DraftedTask, used: list[set[bytes | None]]
+) -> None:
     assert [work_anew(site, task), work_anew(site, task)] == [None, None]
     spent = site.hospital.read_privacy_budget().total.epsilon
     with lock_egress_log(site.home / "state") as log:
@@ -142,7 +154,8 @@ def test_an_appended_row_cannot_make_spent_budget_cheaper(site: Site, task: Draf
         changes = {"count": 0, "settings": settings, "task_total": tiny, "dataset_total": tiny}
         log.append(last.model_copy(update=changes))
     assert site.hospital.read_privacy_budget().total.epsilon == spent
-    assert work_anew(site, approve_variant(site, task, name="other")) is Rule.PRIVACY_BUDGET
+    assert work_anew(site, approve_variant(site, task, name="other")) is None
+    assert used[-1] == set()
 
 
 def test_refused_requests_cannot_fill_the_egress_log(
@@ -171,17 +184,107 @@ def test_concurrent_jobs_cannot_share_a_charge(
         assert work_anew(site, task) is Rule.PRIVACY_BUDGET
 
 
-def test_tasks_share_one_budget_whatever_their_data_sets(site: Site, task: DraftedTask) -> None:
-    site.hospital.change_policy({"privacy": PRIVACY_LIMITS | {"max_total_epsilon": 7}}, None)
-    other = approve_variant(site, task, name="other")
-    assert [work_anew(site, each) for each in (task, task, other)] == [None, None, Rule.PRIVACY_BUDGET]
-    shutil.copytree(site.home / "records", site.home / "copy").rename(site.home / "records/second")
+@pytest.fixture
+def used(site: Site, task: DraftedTask, monkeypatch: pytest.MonkeyPatch) -> list[set[bytes | None]]:
+    """The patients of each job at a site whose total pays for one task, but not for two."""
+    site.hospital.change_policy({"privacy": PRIVACY_LIMITS | {"max_total_epsilon": ONE_TASK}}, None)
+    found, log_use = list[set[bytes | None]](), ConsentLedger.log_use
+
+    def note(ledger: ConsentLedger, round_info: RoundInfo, records: list[Record], now_unix_s: int) -> None:
+        log_use(ledger, round_info, records, now_unix_s)
+        found.append({each.patient for each in records})
+
+    monkeypatch.setattr(ConsentLedger, "log_use", note)
+    return found
+
+
+def add_dataset(site: Site, known: int) -> set[bytes]:
+    """Copy the training records to the data set `second`, and return the new patients of all but `known`."""
+    lines = [json.loads(line) for line in (site.home / "records/train.jsonl").read_text().splitlines()]
+    for number, line in enumerate(lines[known:]):
+        line["patient"] = f"{number:032x}"
+    (folder := site.home / "records/second").mkdir()
+    for name, part in (("train", lines), ("heldout", lines[-1:])):
+        write_rows(folder / f"{name}.jsonl", part)
+    return {bytes.fromhex(line["patient"]) for line in lines[known:]}
+
+
+def test_a_task_uses_new_patients_and_silently_leaves_out_spent_ones(
+    site: Site, task: DraftedTask, used: list[set[bytes | None]]
+) -> None:
+    assert work_anew(site, task) is None
+    new, other = add_dataset(site, known=30), approve_variant(site, task, name="other")
     site.approve(other.spec, "second")
-    assert work_anew(site, other) is Rule.PRIVACY_BUDGET
-    before = site.hospital.read_privacy_budget().total.epsilon
-    site.hospital.change_policy({"privacy": PRIVACY_LIMITS}, None)
+    review = site.hospital.review_task(other.spec)
+    assert "budget_spent" in [each.code for each in review.warnings]
+    assert any(f" {len(new)} of the {len(new) + 30} " in line for line in review.description)
+    # The first task has reserved what it has yet to spend, so it can finish.
+    assert [work_anew(site, other), work_anew(site, task)] == [None, None]
+    assert (used[-2], used[-1]) == (new, used[0])
+
+
+def test_counts_reserve_only_their_own_share_and_leave_out_spent_patients(
+    site: Site, task: DraftedTask, used: list[set[bytes | None]]
+) -> None:
+    other, third = (approve_variant(site, task, name=name) for name in ("other", "third"))
+    assert [work_anew(site, task, "statistics"), work_anew(site, other)] == [None, None]
+    everybody, trained = used[0], used[-1]
+    site.hospital.change_policy({"privacy": PRIVACY_LIMITS | {"max_total_epsilon": 3}}, None)
+    assert work_anew(site, third, "statistics") is None
+    assert set() < trained < everybody
+    assert used[-1] == everybody - trained
+
+
+def test_only_the_hospital_sees_whether_tasks_share_patients(site: Site, task: DraftedTask) -> None:
+    add_dataset(site, known=0)
+    site.approve((other := approve_variant(site, task, name="other")).spec, "second")
+    assert [work_anew(site, task), work_anew(site, other)] == [None, None]
+    own = site.hospital.read_privacy_budget().total.epsilon
+    sent = summarize_egress(read_rows(site.home / "state"), site.hospital.read_policy()).budget.epsilon
+    assert own == compose_tasks([(task.spec.privacy, Usage(train=10))], 1e-5)
+    assert sent == compose_tasks([(task.spec.privacy, Usage(train=10))] * 2, 1e-5)
+
+
+def test_an_ended_task_returns_what_it_has_not_spent(
+    site: Site, task: DraftedTask, used: list[set[bytes | None]]
+) -> None:
+    other = approve_variant(site, task, name="other")
+    spent = [(task.spec.privacy, usage) for usage in (Usage(train=10), Usage(20, 3, 0, 2))]
+    limits = PRIVACY_LIMITS | {"max_total_epsilon": compose_tasks(spent, 1e-5) + 0.01}
+    site.hospital.change_policy({"privacy": limits}, None)
+    assert [work_anew(site, task), work_anew(site, other)] == [None, None]
+    assert used[-1] == set()
+    site.hospital.refuse_task(task.spec.digest)
     assert work_anew(site, other) is None
-    assert site.hospital.read_privacy_budget().total.epsilon > before
+    assert used[-1] == used[0] != set()
+
+
+@pytest.mark.parametrize("tables", [["participants"], ["participants", "private_uses"]])
+def test_a_ledger_that_lacks_participants_brings_no_budget_back(
+    site: Site, task: DraftedTask, used: list[set[bytes | None]], tables: list[str]
+) -> None:
+    """Release 0.2.0 had only the reservations. Without those too, the task counts for everybody."""
+    assert work_anew(site, task) is None
+    new, other = add_dataset(site, known=30), approve_variant(site, task, name="other")
+    site.approve(other.spec, "second")
+    with closing(sqlite3.connect(site.home / "state" / LEDGER_FILE)) as database:
+        database.executescript("".join(f"DROP TABLE {each};" for each in tables))
+    assert work_anew(site, other) is Rule.CONSENT
+    for mark in (site.home / "state/marks").glob("ledger-participants.*"):
+        mark.rmdir()
+    assert work_anew(site, other) is None
+    assert used[-1] == (set() if "private_uses" in tables else new)
+
+
+def test_a_task_that_knows_no_patients_counts_for_everybody(
+    site: Site, task: DraftedTask, used: list[set[bytes | None]]
+) -> None:
+    settings = task.spec.privacy.model_copy(update={"unit": "record"})
+    with lock_egress_log(site.home / "state") as log:
+        account = TaskAccount(log, site.hospital.read_policy(), ZERO_DIGEST, settings)
+        account.charge_attempt("train", 20, 1)
+    assert "budget_spent" in [each.code for each in site.hospital.review_task(task.spec).warnings]
+    assert (work_anew(site, task), used) == (Rule.PRIVACY_BUDGET, [])
 
 
 def test_a_waiver_lifts_the_total_only_for_its_own_records(site: Site, task: DraftedTask) -> None:
