@@ -164,11 +164,29 @@ class Consortium:
                 rules += list_relaxed_policy(policy)
         return list(dict.fromkeys(rules))
 
+    def find_small_hospitals(self) -> dict[Path, str]:
+        """Return the folders of the hospitals that are too small for the rounds, each with an explanation."""
+        found = {}
+        for network, folders in self.training_folders.items():
+            reasons, policies = dict[str, str](), self.read_policies(network)
+            for site, folder in folders.items():
+                needed = max(policies[site].min_records, policies[site].min_group_records)
+                if self.count_training_records(network, site) < needed or not count_lines(
+                    folder / HELDOUT_FILE
+                ):
+                    reasons[site] = "it has too few records to train on and hold out"
+            if reason := self._explain_no_vote(network, folders.keys() - reasons.keys()):
+                reasons = dict.fromkeys(folders, reason) | reasons
+            found |= {
+                folders[site]: f"{network}/{site} only validates: {why}" for site, why in reasons.items()
+            }
+        return found
+
     def require_playable(self) -> None:
-        """Check, without training, that all records fit the task and that the networks can propose and vote.
+        """Check, without training, that all records fit the task and that enough networks can propose.
 
         Raises:
-            InvalidInputError: A record is invalid, or there are too few networks or held-out records.
+            InvalidInputError: A record is invalid, or there are too few networks.
         """
         rule = self.task.spec.aggregation
         needed = max(MIN_NETWORKS, rule.min_contributions)
@@ -176,8 +194,9 @@ class Consortium:
             raise InvalidInputError(
                 f"the rule {rule.rule} needs {needed} proposing networks, not {proposers}"
             )
-        for name in self.training_folders:
-            self._require_vote(name)
+        for folders in self.training_folders.values():
+            for folder in folders.values():
+                read_records(folder / TRAINING_FILE, self.task.spec.data)
 
     def require_test_records(self) -> None:
         """Raise `InvalidInputError` unless every hospital has test records on which to compare its models."""
@@ -190,22 +209,15 @@ class Consortium:
                         f"{network}/{site} needs test records to personalize: {error}"
                     ) from None
 
-    def _require_vote(self, network: str) -> None:
-        spec, strata = self.task.spec, Counter[int]()
-        for site, folder in self.training_folders[network].items():
-            policy = read_policy(self.layout.policy_file(network, site))
-            read_records(folder / TRAINING_FILE, spec.data)
-            heldout = read_records(folder / HELDOUT_FILE, spec.data)
+    def _explain_no_vote(self, network: str, sites: Collection[str]) -> str | None:
+        spec, strata, policies = self.task.spec, Counter[int](), self.read_policies(network)
+        for site in sites:
+            heldout = read_records(self.data_folders[network][site] / HELDOUT_FILE, spec.data)
             patients = {record.patient or record.identity for record in heldout}
-            if spec.has_noisy_losses or len(patients) >= policy.min_group_records:
+            if spec.has_noisy_losses or len(patients) >= policies[site].min_group_records:
                 strata.update(record.stratum for record in heldout)
         if not strata:
-            raise InvalidInputError(
-                f"{network} cannot vote: no hospital holds out {policy.min_group_records} patients or "
-                "records; use more data or fewer hospitals, or relax the policy with min_group_records=1"
-            )
+            return "no hospital of its network holds out enough patients for a vote"
         if spec.data.loss_weights == "equal" and max(strata.values()) < spec.data.min_stratum_records:
-            raise InvalidInputError(
-                f"{network} cannot vote: no stratum has {spec.data.min_stratum_records} held-out records "
-                "(data.min_stratum_records); use more data or fewer networks"
-            )
+            return f"its network holds out no stratum with {spec.data.min_stratum_records} records for a vote"
+        return None

@@ -4,6 +4,7 @@ import shutil
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
+from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -11,7 +12,7 @@ from typing import TYPE_CHECKING
 from collegium.common.cli.output import print_status, progress_bars
 from contracts.task.parent import Parent
 from contracts.task.training import MIN_MASKING_SITES
-from deploy.consortium.consortium import Consortium, RoundResult
+from deploy.consortium.consortium import MIN_NETWORKS, Consortium, RoundResult
 from deploy.consortium.in_process import InProcessConsortium, draw_networks
 from deploy.consortium.layout import RunLayout
 from deploy.consortium.partition import DataFolders, Partitioner, find_hospitals, write_partition
@@ -129,9 +130,6 @@ def simulate(
         if not deployed:
             on_error.push(preloading).enter_context(preload_workers(threads or 1))
         folders = _place_records(task, data, partitioner, site_column, network_column, mapping, layout.data)
-        alone = list(folders if baselines is True else baselines or ())
-        if unknown := {*alone, *malicious} - folders.keys():
-            raise InvalidInputError(f"{min(unknown)!r} is not one of the networks: {', '.join(folders)}")
         validating: list[Path] = []
         if external is not None:
             folders, validating = _add_external(
@@ -142,7 +140,8 @@ def simulate(
             raise InvalidInputError(f"{min(unknown)!r} is not one of the hospitals: {', '.join(names)}")
         built, cache = task.build(layout.task), task.model_cache.resolve()
         approval = ApprovalOptions(accepts_initial_adapter=task.has_outside_start)
-        consortium = Consortium.create(
+        create = partial(
+            Consortium.create,
             built,
             folders,
             layout,
@@ -151,9 +150,21 @@ def simulate(
             policy=policy,
             hospital_policies=hospital_policies,
             approval=approval,
-            external=validating,
         )
+        consortium = create(external=validating)
+        if small := consortium.find_small_hospitals():
+            consortium = create(external=[*validating, *small])
+            print_status("\n".join(f"warning: {each}" for each in small.values()))
+            if len(consortium.training_folders) < MIN_NETWORKS:
+                raise InvalidInputError(
+                    f"fewer than {MIN_NETWORKS} networks are large enough to train and vote; use more data "
+                    "or fewer hospitals, or relax the policy with min_group_records=1"
+                )
         consortium.require_playable()
+        training = consortium.training_folders
+        alone = list(training if baselines is True else baselines or ())
+        if unknown := {*alone, *malicious} - training.keys():
+            raise InvalidInputError(f"{min(unknown)!r} is not one of the networks: {', '.join(training)}")
         _require_daily_limits(consortium)
         if personalize:
             consortium.require_test_records()
@@ -247,7 +258,9 @@ def _place_records(
         f"{name} {' + '.join(str(len(each)) for each in own.values())}" for name, own in partition.items()
     )
     print_status(f"records: {', '.join(sizes)}")
-    return write_partition(checked, partition, folder, isolates_patients=task.spec.isolates_patients)
+    return write_partition(
+        checked, partition, folder, isolates_patients=task.spec.isolates_patients, allow_empty=True
+    )
 
 
 def _check_rows(

@@ -125,6 +125,15 @@ def test_baselines_get_the_records_and_all_epochs_of_their_hospitals(
     assert set(tuned) == {(sum(sizes), 2 * math.ceil(sum(steps) / 4), 4 * 16)}
 
 
+@pytest.mark.parametrize("patients", [2, 22])
+def test_a_hospital_that_is_too_small_to_vote_validates(task: collegium.Task, patients: int) -> None:
+    rows = [row | {"site": "small" if n < patients else "ab"[n % 2]} for n, row in enumerate(ROWS)]
+    run = collegium.simulate(task, rows, site_column="site", baselines=True)
+    assert (run.rounds[0].outcome, set(run.rounds[0].proposals)) == ("final", {"a", "b"})
+    assert run.validation.networks["small"].external_sites == 1
+    assert run.validation.networks["small"].result.patients == (patients if patients > 4 else 0)
+
+
 def test_a_policy_that_would_stop_a_deployment_stops_a_simulation(task: collegium.Task) -> None:
     with pytest.raises(JobFailedError, match="steps_per_round"):
         collegium.simulate(task.update(training={"steps": 10_001}), ROWS)
