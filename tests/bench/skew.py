@@ -29,8 +29,8 @@ from tests.bench._size import TINY
 from tier_local.learning.evaluation.results import ALONE, CENTRAL, LOSS, PERSONALIZED, SHARED
 
 _MARGIN_NATS = 0.01
-_TUNED_CENTRAL = "fine-tuned central"
-_MODELS = (ALONE, SHARED, PERSONALIZED, CENTRAL, _TUNED_CENTRAL)
+_TUNED_CENTRAL, _DEFAULT = "fine-tuned central", "default"
+_MODELS = (ALONE, SHARED, PERSONALIZED, _DEFAULT, CENTRAL, _TUNED_CENTRAL)
 
 
 @dataclass
@@ -78,7 +78,9 @@ def _play(scenario: Scenario, folder: Path, results: _Results) -> None:
         )
         own.add_adapter(CENTRAL, central)
         own.add_adapter(_TUNED_CENTRAL, spec.manifest.encode(tuned))
-        results.sites.append(found := own.evaluate(test, intervals=False))
+        found = own.evaluate(test, intervals=False)
+        default = {_DEFAULT: found.models[own.default_adapter]}
+        results.sites.append(found.model_copy(update={"models": found.models | default}))
         losses = ", ".join(f"{model} {found.models[model][LOSS].value:.3f}" for model in _MODELS)
         sys.stderr.write(
             f"seed {scenario.seed}, {final} of {len(rounds)} rounds final, {name}: loss {losses}\n"
@@ -115,6 +117,10 @@ def _summarize(results: Mapping[str, _Results]) -> Iterator[Row]:
 
     share, how = count(lambda each: each.mark_worse(PERSONALIZED, ALONE))
     yield Row.at_most("skew.sites_worse_than_alone_share", share, "", 0.05, how)
+    share, how = count(lambda each: each.mark_worse(_DEFAULT, SHARED))
+    yield Row.at_most("skew.sites_worse_than_shared_share", share, "", 0.05, how)
+    share, how = count(lambda each: each.mark_worse(_DEFAULT, ALONE))
+    yield Row.without_target("skew.sites_worse_than_alone_share.default", share, "", how)
     share, how = count(lambda each: each.mark_worse(SHARED, ALONE))
     yield Row.without_target("skew.sites_worse_than_alone_share.shared", share, "", how)
     # A personalized model that only copied the site's own would meet the first target.

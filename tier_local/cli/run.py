@@ -40,7 +40,7 @@ _LIBRARY_ENVIRONMENT = {
     # loaded machine. OpenMP reads this when torch is imported.
     "OMP_WAIT_POLICY": "passive",
 }
-_DEFAULT_MODEL = "Default: federated, or at a hospital personalized."
+_DEFAULT_MODEL = "Default: federated, or at a hospital the one that `personalize` chose."
 
 RunArgument = Annotated[
     Path,

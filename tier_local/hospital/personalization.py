@@ -3,6 +3,7 @@
 The code that serves a network's requests is in a lower layer, and cannot import this. See ADR 0105.
 """
 
+import math
 import shutil
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
@@ -20,7 +21,7 @@ from tier_local.common.devices import describe_device
 from tier_local.common.files import mmap_chunks
 from tier_local.learning.evaluation.calibration import fit_calibration
 from tier_local.learning.evaluation.evaluator import Evaluator
-from tier_local.learning.evaluation.results import ALONE, BASE, PERSONALIZED, SHARED, Evaluation
+from tier_local.learning.evaluation.results import ALONE, BASE, LOSS, PERSONALIZED, SHARED, Evaluation
 from tier_local.learning.run import Owner, Run
 from tier_local.learning.training.label_offsets import compute_offsets
 from tier_local.learning.training.local import LocalTrainer, SiteExamples
@@ -37,6 +38,8 @@ from tier_local.site.records import Selection
 from tier_local.site.settings import SiteFile
 
 _NUM_GENERATED = 32
+_MIN_LOG_LIKELIHOOD_RATIO = math.log(10 / 0.05)
+"""For a level of 5%, and the ten checkpoints among which the same patients have chosen."""
 
 
 @dataclass(frozen=True)
@@ -71,7 +74,8 @@ def personalize(
     """Train a hospital's own models, and compare `alone`, `shared` and `personalized` on its test patients.
 
     All three use the hospital's label offsets. With two labels, they are also recalibrated to its held-out
-    records. Nothing is sent, and no budget is spent.
+    records. The run's default is `shared`, unless those records show that `personalized` is better.
+    Nothing is sent, and no budget is spent.
 
     Args:
         site: The hospital's settings.
@@ -126,16 +130,16 @@ def personalize(
                 step = partial(report, f"{name}: recalibrating")
                 if found := fit_calibration(kind, trainer.model, tensors, records.heldout, start, step):
                     fitted[name] = found
-        evaluator = Evaluator(
-            spec,
-            kind,
-            records.test.records,
-            calibrations=dict.fromkeys([BASE, *adapters], start) | fitted if start else None,
-            model=trainer.model,
-            intervals=intervals,
-            on_progress=report,
+        calibrations = dict.fromkeys([BASE, *adapters], start) | fitted if start else None
+        evaluator = partial(
+            Evaluator, spec, kind, calibrations=calibrations, model=trainer.model, on_progress=report
         )
-        comparison = evaluator.evaluate(adapters, ALONE, num_generated=_NUM_GENERATED)
+        rivals = {SHARED: shared, PERSONALIZED: tuned}
+        if _is_better(evaluator(records.heldout.records).evaluate(rivals, SHARED), PERSONALIZED):
+            owner = owner.model_copy(update={"default_adapter": PERSONALIZED})
+        comparison = evaluator(records.test.records, intervals=intervals).evaluate(
+            adapters, ALONE, num_generated=_NUM_GENERATED
+        )
         del trainer, evaluator
         return_freed_memory()
     with _replace_folder(folder) as new:
@@ -155,13 +159,33 @@ def personalize(
             run.set_recalibration(name, fitted.get(name))
         details = {
             "too_long": records.test.too_long,
-            "notes": tuple(_list_caveats(spec, initial, records)),
+            "notes": (_describe_default(owner), *_list_caveats(spec, initial, records)),
             "relaxed_rules": run.relaxed_rules,
             "adapter_digests": {name: file_digest(file) for name, file in run.adapters.items()},
         }
         run.add_comparison(comparison := comparison.model_copy(update=details))
         permit.log_use(records)
     return comparison
+
+
+def _is_better(evaluation: Evaluation, name: str) -> bool:
+    """Return whether a model's loss is below the reference's beyond chance.
+
+    The interval alone would trust a few patients without an event, who all favor the lower risk. So the
+    patients must also be much likelier under the model, as in universal inference (arXiv:1912.11436).
+    """
+    difference = evaluation.models[name][LOSS].difference
+    if difference is None or difference.high is None or not difference.high < 0:
+        return False
+    return -difference.value * (evaluation.patients or evaluation.records) > _MIN_LOG_LIKELIHOOD_RATIO
+
+
+def _describe_default(owner: Owner) -> str:
+    evidence = "no gain" if owner.default_adapter == SHARED else "a gain"
+    return (
+        f"the default model is {owner.default_adapter}: the held-out patients show {evidence} "
+        "beyond chance from personalizing"
+    )
 
 
 def _list_caveats(spec: TaskSpec, initial: Tensors, records: Selection) -> Iterator[str]:

@@ -53,7 +53,6 @@ from tier_local.learning.evaluation.results import (
     CENTRAL,
     COMPARISON_FILE,
     FEDERATED,
-    PERSONALIZED,
     SHARED,
     Evaluation,
 )
@@ -110,12 +109,13 @@ class RoundSummary(BaseModel):
 
 
 class Owner(BaseModel):
-    """The hospital whose own models a run holds, and the offsets that it adds to their logits."""
+    """The hospital whose own models a run holds, the offsets that it adds to their logits, and its choice."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
     name: str
     label_offsets: list[FiniteFloat] | None
+    default_adapter: str = SHARED
 
     @property
     def calibration(self) -> Calibration | None:
@@ -222,8 +222,8 @@ class Run:
 
     @property
     def default_adapter(self) -> str:
-        """The model that predicts and is exported: `federated`, or in a hospital's own run `personalized`."""
-        return FEDERATED if self._contents.owner is None else PERSONALIZED
+        """The model that predicts and is exported: `federated`, or the one that `personalize` chose."""
+        return FEDERATED if self._contents.owner is None else self._contents.owner.default_adapter
 
     @property
     def hospitals(self) -> dict[str, Run]:

@@ -34,7 +34,8 @@ IMPORT_FOLDER = "import"
 """The folder, next to `hospital.toml`, from which the API takes base models that cannot be downloaded."""
 
 OwnModel = Annotated[
-    Literal["personalized", "shared", "alone"], InUrl("The hospital's model: personalized, shared or alone.")
+    Literal["personalized", "shared", "alone"] | None,
+    InUrl("The hospital's model: personalized, shared or alone. Default: the one that `personalize` chose."),
 ]
 ModelCache = Annotated[
     Path, LocalOnly(f"Folder of base models and plugins. Default: {USER_CACHE}.", read=Path)
@@ -125,7 +126,7 @@ def get_final_model(hospital: Hospital, digest: TaskDigest) -> FinalModel:
 def _format_comparison(result: Evaluation, hospital: Hospital, digest: str) -> str:
     folder, cache = hospital.find_results(digest), hospital.settings.model_cache
     command = shlex.join(["collegium", "export", str(folder), "OUT", f"--model-cache={cache}"])
-    return f"{result}\n\nTo export the personalized model, run as the site's user: {command}"
+    return f"{result}\n\nTo export the default model, run as the site's user: {command}"
 
 
 def _personalize(
@@ -181,7 +182,7 @@ def get_comparison(hospital: Hospital, digest: TaskDigest) -> Evaluation:
 def _recalibrate(
     hospital: Hospital,
     digest: str,
-    adapter: str,
+    adapter: str | None,
     file: Path,
     mapping: SiteMapping,
     progress: Callable[[str], None],
@@ -207,7 +208,7 @@ def recalibrate_model(
     hospital: Hospital,
     digest: TaskDigest,
     file: Annotated[IncomingFile, Upload("Records with outcomes.")],
-    adapter: OwnModel = "personalized",
+    adapter: OwnModel = None,
     mapping: MappingText = "",
 ) -> Deferred[RecalibrationResult]:
     """Fit a model's risks to a file of patients who neither train nor test it. Nothing is sent.
@@ -223,7 +224,7 @@ def recalibrate_model(
 def recalibrate_run(
     run: Annotated[Path, LocalOnly("A folder with task.json and adapter.safetensors.", read=Path)],
     file: Annotated[Path, LocalOnly("Records with outcomes.", read=Path)],
-    adapter: Annotated[str | None, LocalOnly("Default: federated, or else personalized.")] = None,
+    adapter: Annotated[str | None, LocalOnly("Default: federated, or the hospital's choice.")] = None,
     column: Annotated[list[str] | None, LocalOnly("Assign a column, as ROLE=NAME. Repeatable.")] = None,
     mapping: MappingText = "",
     model_cache: ModelCache = DEFAULT_CACHE,
@@ -247,7 +248,7 @@ def recalibrate_run(
 def export_model(
     hospital: Hospital,
     digest: TaskDigest,
-    adapter: OwnModel = "personalized",
+    adapter: OwnModel = None,
     merged: Annotated[bool, InUrl("Merge the adapter into the base model.")] = False,
 ) -> Deferred[None]:
     """Export one of the hospital's own models for PEFT, Transformers or ONNX, as a zip archive."""

@@ -8,6 +8,7 @@ import subprocess
 import zipfile
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -32,7 +33,9 @@ from tier_local.hospital.api import API
 from tier_local.hospital.datasets import Registration
 from tier_local.hospital.hospital import Hospital
 from tier_local.hospital.pause import pause_site
+from tier_local.hospital.personalization import _is_better
 from tier_local.learning.data.records import RECORD_FILES, count_lines
+from tier_local.learning.evaluation.results import LOSS, Interval
 from tier_local.messages import is_failure
 from tier_local.nvflare.runners.sandbox_profiles import build_site_profile
 from tier_local.site.final_models import FINAL_MODELS_FOLDER
@@ -79,8 +82,23 @@ def test_fine_tuning_repairs_the_shared_model_for_an_unusual_hospital(tmp_path: 
     models = own.read_comparison().models
     assert models["shared"]["loss_nats"].difference.low > 0
     assert models["personalized"]["loss_nats"].value < models["shared"]["loss_nats"].low
+    defaults = {name: each.default_adapter for name, each in run.hospitals.items()}
+    assert defaults["odd/odd"] == "personalized"
+    assert own.predict(rows[:1]) == own.predict(rows[:1], adapter="personalized")
     assert file_digest(own.adapters["shared"]) == run.rounds[-1].model_digest
     assert file_digest(own.adapters["alone"]) == file_digest(run.adapters["odd alone"])
+
+
+@pytest.mark.parametrize(
+    ("patients", "gain_nats", "high", "is_better"),
+    [(12, 0.07, -0.06, False), (1000, 0.01, 0.002, False), (8, 2.0, None, False), (40, 0.2, -0.05, True)],
+    ids=["no event among few", "within the interval", "no interval", "clear"],
+)
+def test_only_a_gain_beyond_chance_replaces_the_shared_model(
+    patients: int, gain_nats: float, high: float | None, is_better: bool
+) -> None:
+    loss = SimpleNamespace(difference=Interval(value=-gain_nats, low=None, high=high))
+    assert _is_better(SimpleNamespace(patients=patients, models={"own": {LOSS: loss}}), "own") is is_better
 
 
 def test_the_command_checks_the_digest_and_applies_the_offsets(site: Site, task: DraftedTask) -> None:
@@ -91,7 +109,7 @@ def test_the_command_checks_the_digest_and_applies_the_offsets(site: Site, task:
     result = site.run(*command, "--model-digest", task.spec.initial_adapter_digest, "--rounds", 1)
     assert site.run("model", task.spec.digest, "--comparison") == result
     assert result["patients"] == count_lines(site.home / "records/test.jsonl")
-    assert not result["notes"]
+    assert len(result["notes"]) == 1
     own, shared = (
         collegium.Run.load(site.hospital.find_results(task.spec.digest)),
         collegium.Run.load(task.folder),
