@@ -16,7 +16,13 @@ from numpy.typing import NDArray
 
 from collegium.common.system.files import atomic_write
 from contracts.task.dictionary import Column
-from tier_local.learning.data.cells import MISSING_CATEGORIES, NULL_CELLS, format_csv, normalize_label
+from tier_local.learning.data.cells import (
+    MISSING_CATEGORIES,
+    NULL_CELLS,
+    format_csv,
+    normalize_label,
+    parse_category,
+)
 from tier_local.learning.kinds.features import Scale
 from tier_local.learning.kinds.model_card import escape_markdown
 
@@ -242,15 +248,18 @@ def _list_patterns(source: TableInput) -> Iterator[tuple[str, float]]:
     """Yield regular expressions, each with the index of a category. The last that matches decides."""
 
     def escape(*texts: str) -> str:
-        # pandas writes 1.0 in an integer column that has a gap.
-        return "|".join(
-            re.escape(each) + r"(?:\.0)?" * bool(re.fullmatch("-?[0-9]+", each)) for each in texts
-        )
+        return "|".join(map(re.escape, texts))
+
+    def allow_float(text: str, listed: Sequence[str]) -> str:
+        is_alias = parse_category("", f"{text}.0", listed) == text
+        return escape(text) + r"(?:\.0)?" * is_alias
 
     column = source.column or Column(type="string")
     spellings = Counter(map(normalize_label, column.categories))
     yield escape(*_NULLS), math.nan
     for index, category in enumerate(source.categories):
         is_unique = spellings[normalize_label(category)] == 1
-        yield f"(?i)[ .]*{escape(category.strip(' .'))}[ .]*" if is_unique else escape(category), index
-    yield f"{escape(*MISSING_CATEGORIES)}|(?i:{escape(*column.missing_values)})", math.nan
+        loose = f"(?i)[ .]*{allow_float(category.strip(' .'), source.categories)}[ .]*"
+        yield loose if is_unique else allow_float(category, source.categories), index
+    missing = "|".join(allow_float(each, column.missing_values) for each in column.missing_values)
+    yield f"{escape(*MISSING_CATEGORIES)}|(?i:{missing})", math.nan

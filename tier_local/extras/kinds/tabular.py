@@ -373,7 +373,7 @@ class TabularRegression(Tabular[RegressionOptions]):
 def _parse_feature(name: str, feature: Scale | Categories, value: Any) -> float:
     if isinstance(feature, Scale):
         return parse_number(name, value)
-    if not (text := parse_category(name, value)):
+    if not (text := parse_category(name, value, feature.categories)):
         return math.nan
     return float(feature.categories.index(text) if text in feature.categories else len(feature.categories))
 

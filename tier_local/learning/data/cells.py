@@ -7,7 +7,7 @@ import math
 import re
 from ast import literal_eval
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from decimal import Decimal
 from typing import Any
@@ -61,15 +61,27 @@ def parse_text(field: str, value: Any) -> str:
     raise InvalidRecordError(field, "neither text nor a number")
 
 
-def parse_category(field: str, value: Any) -> str:
-    """Return a cell as a label or category, which is empty if it is missing. Raises `InvalidRecordError`."""
+def parse_code(field: str, value: Any) -> str:
+    """Return a cell's one value as it is written; empty if it is missing. Raises `InvalidRecordError`."""
     if isinstance(value, list):
         raise InvalidRecordError(field, "a list, but one value is needed")
     text = parse_text(field, value)
-    if text in MISSING_CATEGORIES:
-        return ""
-    # pandas writes 1.0 in an integer column that has a gap.
-    return text.removesuffix(".0") if re.fullmatch(r"-?[0-9]+\.0", text) else text
+    return "" if text in MISSING_CATEGORIES else text
+
+
+def parse_category(field: str, value: Any, listed: Collection[str] = ()) -> str:
+    """Like `parse_code`, but read 1.0 as 1 if it is not `listed`, and only whole numbers are."""
+    text = parse_code(field, value)
+    is_float = text.endswith(".0") and text not in listed
+    return text.removesuffix(".0") if is_float and are_whole_numbers([text, *listed]) else text
+
+
+def are_whole_numbers(texts: Iterable[str]) -> bool:
+    """Return whether a column's values are whole numbers, which pandas writes as 1.0 if it has a gap.
+
+    In any other column the ending may belong to a code, as in ICD-9's 428.0.
+    """
+    return all(re.fullmatch(r"-?(0|[1-9][0-9]*)(\.0)?", text) for text in texts if text)
 
 
 def parse_number(field: str, value: Any) -> float:

@@ -7,7 +7,13 @@ from enum import Enum, auto
 from typing import Any
 
 from contracts.task.dictionary import Column
-from tier_local.learning.data.cells import normalize_label, parse_category, parse_cell, parse_number
+from tier_local.learning.data.cells import (
+    normalize_label,
+    parse_category,
+    parse_cell,
+    parse_code,
+    parse_number,
+)
 from tier_local.learning.data.mapping import ColumnMapping
 from tier_local.learning.data.records import InvalidRecordError
 
@@ -47,7 +53,7 @@ class CellReader:
     def __init__(self, name: str, column: Column, own: ColumnMapping | None = None) -> None:
         self.name, self.column = name, column
         self.own = own = own or ColumnMapping()
-        self._values = {parse_category(name, key): value for key, value in own.values.items()}
+        self._values = {parse_code(name, key): value for key, value in own.values.items()}
         codes = [each for each in column.missing_values if not self._is_measurement(each)]
         missing = column.model_copy(update={"missing_values": (*codes, *own.missing_values)})
         self._missing_texts = {code.casefold() for code in missing.missing_values}
@@ -96,18 +102,21 @@ class CellReader:
         return self._has_own_unit and number in self.column.constraints and low <= number <= high
 
     def _read_category(self, cell: Any) -> tuple[str | None, Finding | None]:
-        if (text := parse_category(self.name, cell)) in self._values:
-            text = parse_category(self.name, self._values[text])
-        if not text or text.casefold() in self._missing_texts:
+        mapped = self._values.get(parse_category(self.name, cell, self._values), cell)
+        text = parse_category(self.name, mapped, self.column.categories)
+        if not text or parse_category(self.name, text, self._missing_texts).casefold() in self._missing_texts:
             return None, None
-        if not self.column.categories or text in self.column.categories:
+        if not self.column.categories:
+            return parse_code(self.name, mapped), None
+        if text in self.column.categories:
             return text, None
         category = self._spellings.get(normalize_label(text))
         return (category, None) if category else (text, Finding.UNLISTED)
 
     def _read_number(self, cell: Any) -> tuple[Any, Finding | None]:
-        is_mapped, signs = bool(self._values) and parse_category(self.name, cell) in self._values, 0
-        plain = self._values[parse_category(self.name, cell)] if is_mapped else cell
+        key = parse_category(self.name, cell, self._values) if self._values else None
+        is_mapped, signs = key in self._values, 0
+        plain = cell if key is None else self._values.get(key, cell)
         if isinstance(plain, str):
             if plain.strip().casefold() in self._missing_texts:
                 return None, None

@@ -27,6 +27,6 @@ def assign_subgroups(data: Data, record: Record) -> Mapping[str, str]:
             if cuts := data.subgroups[name].cuts:
                 if not math.isnan(number := parse_number(name, cell)):
                     assigned[name] = names[bisect_right(cuts, number)]
-            elif (text := parse_category(name, cell)) in names:
+            elif (text := parse_category(name, cell, names)) in names:
                 assigned[name] = text
     return assigned

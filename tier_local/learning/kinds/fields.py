@@ -132,7 +132,7 @@ class FieldLayout(Layout):
             if convert:
                 fields |= convert(fields, row.number)
             if self.data.labels and target in fields:
-                fields[target] = parse_category(target, fields[target])
+                fields[target] = parse_category(target, fields[target], self.data.labels)
             if "patient" in fields:
                 fields["patient"] = parse_patient(get_nested(source, self.columns["patient"][0]))
         except InvalidRecordError as error:

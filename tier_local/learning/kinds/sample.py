@@ -8,21 +8,30 @@ import json
 import random
 import re
 from collections import Counter, defaultdict
-from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from typing import Any
 
 from pydantic import ValidationError
 
-from contracts.sanitize import describe_validation_error
+from contracts.sanitize import describe_validation_error, sanitize_line
 from contracts.task.data import ModuleData
 from contracts.task.defaults import get_setting
 from contracts.task.dictionary import MAX_GROUPS
 from contracts.task.tags import get_tags
 from tier_local.common.errors import InvalidInputError
-from tier_local.learning.data.cells import match_label, merge_spellings, parse_category, parse_cell
+from tier_local.learning.data.cells import (
+    MISSING_CATEGORIES,
+    are_whole_numbers,
+    has_value,
+    match_label,
+    merge_spellings,
+    parse_category,
+    parse_cell,
+    parse_code,
+)
 from tier_local.learning.data.dictionary import CellReader
 from tier_local.learning.data.dictionary_check import DictionaryCheck
 from tier_local.learning.data.dictionary_draft import (
@@ -112,7 +121,7 @@ class Sample:
             self.section["event"] = _find_event(header, self.columns.pop("event", "event"))
             named = {**named, "event": self.section["event"]}
         self.section |= _select_columns(header, named, inputs, targets)
-        self.rejected, self._labels = Counter[str](), Tally[str]()
+        self.rejected, self._labels, self._whole_labels = Counter[str](), Tally[str](), Tally[str]()
         described = get_setting(self.section, "options.features")
         self._described = set(described if isinstance(described, Mapping) else ())
         self._described |= {name for name, each in request.dictionary.items() if "categories" in each}
@@ -133,7 +142,7 @@ class Sample:
             cells = {name: [row[name] for row in self.rows] for name in names}
             self._leave_out(find_identifying_columns(cells, constant), request.warn)
         if has_labels:
-            self.section |= _select_labels(self._labels, self.section["target"], self._doubts)
+            self._choose_labels()
         if not has_readings:
             self._describe(request, self._collect_cells(request, inputs))
         self._convert(request)
@@ -147,6 +156,7 @@ class Sample:
                 )
             images = [row[name] for row in self.rows]
             self.section["options"] = propose_scale(images, data.options, partial(self._doubts.add, name))
+        self._report_inputs(data, request.warn)
         self._doubts.report([*data.columns, *data.subgroup_columns], request.warn)
         self.rows = [{name: row[name] for name in data.columns} for row in self.rows]
         if request.has_own_trainer:
@@ -184,7 +194,10 @@ class Sample:
         columns = parse_data(self.section).columns
         if copied := set(_iter_texts(options)).difference([""], _iter_texts([columns, chosen])):
             pairs = (
-                (text, at) for at, row in enumerate(self.rows) for text in _iter_cells(list(row.values()))
+                (text, at)
+                for at, row in enumerate(self.rows)
+                for cell in _iter_cells(list(row.values()))
+                for text in {cell, cell.removesuffix(".0")}
             )
             tally = Tally(pair for pair in pairs if pair[0] in copied)
             if tally.count_patients().keys() - tally.find_shared():
@@ -223,8 +236,12 @@ class Sample:
                 fields = dict(row.require_fields())
                 patient = fields.get("patient", len(records))
                 if self._has_labels:
-                    fields[data.target] = parse_category(data.target, fields[data.target])
+                    fields[data.target] = parse_code(data.target, fields[data.target])
+                if not has_value(fields[data.target]):
+                    raise InvalidRecordError(data.target, "missing")
+                if self._has_labels:
                     self._labels.add(fields[data.target], patient)
+                    self._whole_labels.add(fields[data.target].removesuffix(".0"), patient)
             except InvalidRecordError as error:
                 self.rejected[str(error)] += 1
                 continue
@@ -246,6 +263,13 @@ class Sample:
         self.records = sum_records(records)
         return constant if records.total() >= 2 * len(records) else set()
 
+    def _choose_labels(self) -> None:
+        target, spellings = self.section["target"], self._labels.count_rows().keys()
+        is_whole = target not in self._described and _unify_numbers(target, spellings, self._doubts)
+        self.section |= _select_labels(self._whole_labels if is_whole else self._labels, target, self._doubts)
+        for row in self.rows:
+            row[target] = parse_category(target, row[target], self.section["labels"])
+
     def _describe_labels(self, request: DraftRequest) -> dict[str, Any]:
         """Return the user's entry for a target with labels, if any."""
         entry = request.dictionary.get(target := self.section["target"])
@@ -264,9 +288,7 @@ class Sample:
             own = [row[name] for row in self.rows]
             # Hundreds of entries for an embedding would tell a hospital nothing.
             is_element = _ELEMENT.search(name) and all(isinstance(each, int | float | None) for each in own)
-            is_nested = inputs is None and any(
-                isinstance(each, list | dict) or str(each)[:1] == "[" for each in own
-            )
+            is_nested = inputs is None and any(isinstance(_parse_series(each), list | dict) for each in own)
             if name in request.dictionary or not (is_element or is_nested or name in self._withheld):
                 cells[name] = [] if name in self._withheld else [_list_texts(each) for each in own]
         return cells
@@ -280,6 +302,9 @@ class Sample:
                 given[name] = {"type": "number"} | own
         skipped = (target if self._has_labels else None, self.section.get("event"))
         cells = {name: texts for name, texts in cells.items() if name not in skipped}
+        for name, texts in cells.items():
+            if name not in self._described and _unify_numbers(name, {*chain(*texts)}, self._doubts):
+                cells[name] = [[text.removesuffix(".0") for text in each] for each in texts]
         if request.has_own_trainer:
             # A script expects the values of its own files.
             for name in cells:
@@ -300,6 +325,8 @@ class Sample:
         for name, subgroup in request.subgroups.items():
             if not (subgroup or "categories" in entries.get(name, ())):
                 texts = [] if name in self._withheld else [_list_texts(row[name]) for row in self.rows]
+                if _unify_numbers(name, {*chain(*texts)}, self._doubts):
+                    texts = [[text.removesuffix(".0") for text in each] for each in texts]
                 shared = list_shared(texts)
                 covered = sum(text in shared for each in texts for text in each)
                 if not 2 <= len(shared) <= MAX_GROUPS or covered < 0.8 * sum(map(len, texts)):
@@ -309,6 +336,13 @@ class Sample:
                     )
                 subgroup = {"categories": shared}
             self.section.setdefault("subgroups", {})[name] = subgroup
+
+    def _report_inputs(self, data: ModuleData, warn: Callable[[str], None]) -> None:
+        heading = "inputs, in a sample of the usable rows (to overrule a type, use --dictionary):"
+        warn("\n".join([heading, *_describe_inputs(data, self.rows)]))
+        for name in data.inputs:
+            if all(_is_missing(row[name]) for row in self.rows):
+                self._doubts.add(name, "empty in every row that has an outcome; put both on one row")
 
     def _leave_out_unfit(self, request: DraftRequest, header: Header) -> None:
         """Remove the guessed inputs that give away the outcome or the hospital, and warn of the others."""
@@ -366,8 +400,39 @@ def parse_data(section: Mapping[str, Any]) -> ModuleData:
 
 def _list_texts(cell: Any) -> list[str]:
     """Return a cell as text, or the readings of its series; without the missing ones."""
-    is_series = isinstance(cell, str) and cell.startswith("[")
-    return list(islice(filter(None, _iter_cells(parse_cell(cell) if is_series else cell)), _MAX_READINGS))
+    return list(islice(filter(None, _iter_cells(_parse_series(cell))), _MAX_READINGS))
+
+
+def _parse_series(cell: Any) -> Any:
+    """Return a list that is written as text. Any other cell stays, such as the age band "[50-60)"."""
+    return parse_cell(cell) if isinstance(cell, str) and cell.startswith("[") else cell
+
+
+def _unify_numbers(name: str, texts: Set[str], doubts: Doubts) -> bool:
+    """Return whether 1.0 is 1 in a column with these values, and say so if it has both spellings."""
+    if (is_whole := are_whole_numbers(texts)) and any(f"{text}.0" in texts for text in texts):
+        doubts.add(name, "whole numbers with and without .0 are read alike; for codes, list the categories")
+    return is_whole
+
+
+def _describe_inputs(data: ModuleData, rows: Sequence[Mapping[str, Any]]) -> Iterator[str]:
+    """Yield each input's type and its share of missing values. A vector's elements share a line."""
+    columns = defaultdict[str, list[str]](list)
+    for name in data.inputs:
+        columns[name if name in data.dictionary else _ELEMENT.sub("", name)].append(name)
+    width = max(map(len, columns), default=0)
+    for name, parts in columns.items():
+        cells = [row[part] for row in rows for part in parts]
+        if (entry := data.dictionary.get(name)) is None:
+            reading = "as it is" if len(parts) == 1 else f"{len(parts)} numbers"
+        else:
+            reading = f"string, {len(entry.categories)} categories" if entry.categories else entry.type
+        missing = sum(map(_is_missing, cells)) / len(cells)
+        yield sanitize_line(f"  {name:{width}}  {missing:4.0%} missing  {reading}")
+
+
+def _is_missing(cell: Any) -> bool:
+    return not has_value(cell) or (isinstance(cell, str) and cell.strip() in MISSING_CATEGORIES)
 
 
 def _collect_readings(layouts: Mapping[RowFile, FieldLayout], names: Sequence[str]) -> dict[str, Texts]:
@@ -465,7 +530,7 @@ def _select_labels(tally: Tally[str], target: str, doubts: Doubts) -> dict[str, 
 def _iter_texts(value: Any) -> Iterator[str]:
     """Yield the strings in JSON data, including its keys, spelt as `_iter_cells` spells a cell."""
     if isinstance(value, str):
-        yield parse_category("", value)
+        yield parse_code("", value)
     elif isinstance(value, Mapping | list | tuple):
         for part in value.items() if isinstance(value, Mapping) else value:
             yield from _iter_texts(part)
@@ -473,12 +538,12 @@ def _iter_texts(value: Any) -> Iterator[str]:
 
 def _iter_cells(value: Any) -> Iterator[str]:
     """Yield a cell as text, or each item of its list."""
-    if isinstance(value, str) and value.startswith("["):
+    if isinstance(value, str) and isinstance(parsed := _parse_series(value), list):
         yield value
-        value = parse_cell(value)
+        value = parsed
     if isinstance(value, Mapping | list):
         for part in value.values() if isinstance(value, Mapping) else value:
             yield from _iter_cells(part)
     else:
         with suppress(InvalidRecordError):
-            yield parse_category("", value)
+            yield parse_code("", value)

@@ -297,7 +297,7 @@ def _order_labels(
                 "name it with --positive-label"
             )
         return dict(settings)
-    label = match_label(parse_category("", positive), labels)
+    label = match_label(parse_category("", positive, labels), labels)
     if len(labels) != 2 or label not in labels:
         raise InvalidInputError(f"--positive-label must be one of two labels, but the task's are {labels}")
     return merge_settings(settings, {"data": {"labels": sorted(labels, key=lambda each: each == label)}})

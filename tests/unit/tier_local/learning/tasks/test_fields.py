@@ -3,6 +3,7 @@
 import io
 import json
 import math
+import re
 import sqlite3
 from contextlib import closing
 from pathlib import Path
@@ -243,6 +244,33 @@ def test_no_column_of_a_task_can_be_mapped_to_an_identifier(table: dict[str, Any
     for column in ("age=MRN", "age=LABEL"):
         with pytest.raises(InvalidInputError):
             check(table, file, column)
+
+
+def test_codes_and_bands_stay_as_they_are_written(tmp_path: Path) -> None:
+    codes, bands = ["038.0", "250.00", "401.9", "428", "428.0"], ["[50-60)", "[60-70)", "[70-80)"]
+    rows = [{"age": bands[n % 3], "prior": codes[n // 7 % 5], "label": codes[n % 5]} for n in range(420)]
+    options: dict[str, Any] = {"one_row_per_person": True, "dictionary": {"prior": {"type": "string"}}}
+    data = (drafted := collegium.draft(rows, kind=TABLE, private=False, **options).settings)["data"]
+    assert data["labels"] == data["dictionary"]["prior"]["categories"] == codes
+    assert data["dictionary"]["age"]["categories"] == bands
+    checked = check(drafted, write_rows(tmp_path / "rows", [*rows, rows[0] | {"label": "401.90"}]))
+    assert [json.loads(line)["fields"] for line in checked.lines] == rows
+
+
+def test_a_draft_describes_only_rows_that_have_an_outcome() -> None:
+    rows = [
+        {
+            "patient_id": n,
+            "age": None if label else 30 + n % 50,
+            "crp": 1 + n % 11 if n % 3 else None,
+            "label": label,
+        }
+        for n in range(300)
+        for label in ("", "01"[n % 7 > 3])
+    ]
+    collegium.draft(rows, kind=TABLE, private=False, warn=(lines := list[str]()).append)
+    assert re.findall(r"(\w+) +(\d+)% missing", "\n".join(lines)) == [("age", "100"), ("crp", "33")]
+    assert any(line.startswith("warning: 'age'") for line in lines)
 
 
 def test_a_draft_copes_with_an_ordinary_export(tmp_path: Path) -> None:
