@@ -166,7 +166,7 @@ class Consortium:
 
     def find_small_hospitals(self) -> dict[Path, str]:
         """Return the folders of the hospitals that are too small for the rounds, each with an explanation."""
-        found = {}
+        found: dict[Path, str] = {}
         for network, folders in self.training_folders.items():
             reasons, policies = dict[str, str](), self.read_policies(network)
             for site, folder in folders.items():

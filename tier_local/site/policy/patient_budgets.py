@@ -101,7 +101,7 @@ def compute_highest_total(rows: Sequence[EgressRow], ledger: ConsentLedger, delt
     histories = {_find_own(participants, each) for each in ledger.list_private_patients()}
     return max(
         compose_tasks(_sum_tasks(charges, own | everybody).values(), delta)
-        for own in histories | {frozenset()}
+        for own in histories or [frozenset[Participation]()]
     )
 
 
