@@ -175,7 +175,9 @@ def test_foreground_supervisor_restarts_components_and_leaves_no_orphans(deploye
         "-m tier_global.flower.superlink --port",
         "nginx: master",
     )
-    before = [pid for pid, line in parts(deployed).items() if any(marker in line for marker in markers)]
+    # Each component's watchdog is a shell, whose arguments are the component's command.
+    running = {pid: line for pid, line in parts(deployed).items() if not line.startswith("/bin/sh")}
+    before = [pid for pid, line in running.items() if any(marker in line for marker in markers)]
     assert len(before) == len(markers)
     for pid in before:
         psutil.Process(pid).kill()
