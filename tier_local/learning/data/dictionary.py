@@ -8,6 +8,7 @@ from typing import Any
 
 from contracts.task.dictionary import Column
 from tier_local.learning.data.cells import (
+    are_whole_numbers,
     normalize_label,
     parse_category,
     parse_cell,
@@ -53,7 +54,8 @@ class CellReader:
     def __init__(self, name: str, column: Column, own: ColumnMapping | None = None) -> None:
         self.name, self.column = name, column
         self.own = own = own or ColumnMapping()
-        self._values = {parse_code(name, key): value for key, value in own.values.items()}
+        parse = parse_category if are_whole_numbers(map(str, own.values)) else parse_code
+        self._values = {parse(name, key): value for key, value in own.values.items()}
         codes = [each for each in column.missing_values if not self._is_measurement(each)]
         missing = column.model_copy(update={"missing_values": (*codes, *own.missing_values)})
         self._missing_texts = {code.casefold() for code in missing.missing_values}
