@@ -145,7 +145,11 @@ class TaskAccount:
         hashes = {ledger.keyed_hash(each): each for each in patients}
         spent = set() if self.has_waiver else self._view_patients(use).find_spent(ledger, hashes.keys())
         enrolled = hashes.keys() - spent
-        ledger.add_participants(consent.Participation.from_use(self.task_digest, use), enrolled)
+        participation = consent.Participation.from_use(self.task_digest, use)
+        has_counted = participation.is_statistics and self.released.statistics > 0
+        # Release 0.2.0 did not store whom it counted. A list begun now would refund all who are not on it.
+        if not has_counted or participation in ledger.read_participants():
+            ledger.add_participants(participation, enrolled)
         return {hashes[each] for each in enrolled}
 
     def exhaust(self, now_unix_s: int) -> None:

@@ -29,7 +29,7 @@ from tier_local.privacy.accounting import Usage, compose_tasks
 from tier_local.site.checkpoints import delete_checkpoints
 from tier_local.site.policy.approval import approve_task
 from tier_local.site.policy.budgets import MAX_FREE_RETRIES
-from tier_local.site.policy.consent import LEDGER_FILE, ConsentLedger, RoundInfo
+from tier_local.site.policy.consent import LEDGER_FILE, ConsentLedger, RoundInfo, open_ledger
 from tier_local.site.policy.egress import EgressEvent, PrivacyEvent, lock_egress_log, read_rows, select_events
 from tier_local.site.policy.egress_summary import summarize_egress
 from tier_local.site.policy.privacy_budget import TaskAccount
@@ -274,6 +274,23 @@ def test_a_ledger_that_lacks_participants_brings_no_budget_back(
         mark.rmdir()
     assert work_anew(site, other) is None
     assert used[-1] == (set() if "private_uses" in tables else new)
+
+
+def test_counts_of_unknown_patients_keep_counting_for_everybody(site: Site, task: DraftedTask) -> None:
+    """Release 0.2.0 did not store whom it counted, and some of them may have left the data set since."""
+    state, policy = site.home / "state", site.hospital.read_policy()
+    assert work_anew(site, task, "statistics") is None
+    with closing(sqlite3.connect(state / LEDGER_FILE)) as database:
+        database.execute("DROP TABLE participants")
+    for mark in (state / "marks").glob("ledger-participants.*"):
+        mark.rmdir()
+    assert work_anew(site, task, "statistics") is None
+    alone = compose_tasks([(task.spec.privacy, Usage(statistics=2))], policy.privacy.delta)
+    limits = policy.privacy.model_copy(update={"max_total_epsilon": alone + 0.01})
+    policy = policy.model_copy(update={"privacy": limits})
+    with lock_egress_log(state) as log, open_ledger(state) as ledger:
+        account = TaskAccount(log, policy, ZERO_DIGEST, task.spec.privacy)
+        assert account.enroll(ledger, "statistics", {b"absent"}) == set()
 
 
 def test_a_task_that_knows_no_patients_counts_for_everybody(
