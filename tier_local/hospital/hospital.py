@@ -565,6 +565,8 @@ class Hospital:
         """Say for how many patients the budget covers a private task, and return whether that is all."""
         assert spec.privacy is not None
         state, folder = self.settings.state_folder, self.settings.find_datasets().get(grant.dataset)
+        if privacy_budget.needs_recovery(state):
+            return "is unknown, so your site will refuse the task until the budget is recovered", False
         patients = (
             {each.patient for each in self._open(folder).read_all() if each.patient} if folder else set()
         )

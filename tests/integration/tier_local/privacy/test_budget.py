@@ -379,6 +379,7 @@ def test_a_restore_does_not_bring_spent_budget_back(
     shutil.copytree(old / "records", site.home / "records", dirs_exist_ok=True)
     site.run("resume")
     assert work_anew(site, task) is Rule.PRIVACY_BUDGET
+    assert "budget_spent" in [each.code for each in site.hospital.review_task(task.spec).warnings]
     run(
         "hospital",
         "budget",
