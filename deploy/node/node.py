@@ -204,6 +204,8 @@ class NodeInstallation:
         with lock_setup_folder(config.file.parent):
             if sent.name not in self._read_sites():
                 raise UnknownItemError(f"{sent.name} is not a hospital of this network")
+            # Checked first, or a hostile server could fill the audit log with forged requests.
+            invites.require_invited(get_members_folder(config), sent)
             caller = LocalCaller("node", config.file, None)
             key = _certify_hospital.perform(caller, config=config, sent=sent)
         return f"{sent.name} has used its invite for the key {key}"

@@ -203,15 +203,8 @@ def revoke_invite(members_folder: Path, name: str) -> None:
     sync_folder(members_folder)
 
 
-def accept_request(ca_folder: Path, members_folder: Path, sent: InvitedRequest) -> str:
-    """Certify the key in a request that an open invite has signed, and return that key's fingerprint.
-
-    The caller must keep others from changing the invites meanwhile.
-
-    Raises:
-        InvalidInputError: No open invite signed the request, or the CA is missing. Or the request is invalid,
-            which revokes the invite.
-    """
+def require_invited(members_folder: Path, sent: InvitedRequest) -> IssuedInvite:
+    """Return the open invite that has signed a request, or raise `InvalidInputError`."""
     invite = read_invites(members_folder).get(sent.name)
     if invite is None or not invite.is_open:
         raise InvalidInputError(f"{sent.name} has no open invite")
@@ -221,6 +214,19 @@ def accept_request(ca_folder: Path, members_folder: Path, sent: InvitedRequest) 
         invite_key.verify(sent.signature, _SIGNATURE_CONTEXT + sent.request, _ECDSA)
     except InvalidSignature:
         raise InvalidInputError(f"the invite of {sent.name} did not sign the request") from None
+    return invite
+
+
+def accept_request(ca_folder: Path, members_folder: Path, sent: InvitedRequest) -> str:
+    """Certify the key in a request that an open invite has signed, and return that key's fingerprint.
+
+    The caller must keep others from changing the invites meanwhile.
+
+    Raises:
+        InvalidInputError: No open invite signed the request, or the CA is missing. Or the request is invalid,
+            which revokes the invite.
+    """
+    invite = require_invited(members_folder, sent)
     # An absent CA must not revoke the invite.
     provision.read_ca_fingerprint(ca_folder)
     try:
