@@ -135,8 +135,8 @@ def test_test_patients_influence_no_model(site: Site, task: DraftedTask) -> None
     file.write_text(file.read_text().replace('"yes"', '"no"'))
     after = personalize(site, task)
     assert after.adapter_digests == before.adapter_digests
-    assert not before.notes
-    assert "'yes'" in after.notes[0]
+    assert after.notes[:-1] == before.notes
+    assert "'yes'" in after.notes[-1]
     assert math.isnan(site.hospital.read_comparison(task.spec.digest).models["alone"]["auroc"].value)
 
 
@@ -212,7 +212,7 @@ def test_a_private_task_costs_no_budget_and_its_card_claims_no_epsilon(tmp_path:
     (site := Site(tmp_path / "site")).join(task)
     decode_success(site.request(task, "train"))
     spent = site.hospital.read_privacy_budget()
-    assert personalize(site, task).notes
+    assert len(personalize(site, task).notes) > 1
     assert site.hospital.read_privacy_budget() == spent
     folder = collegium.Run.load(site.hospital.find_results(task.spec.digest)).export(tmp_path / "model")
     assert "ε" not in (folder / "README.md").read_text()
