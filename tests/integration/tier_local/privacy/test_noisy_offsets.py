@@ -71,6 +71,9 @@ def test_later_rounds_and_a_recovered_ledger_keep_the_first_draw(
     network.train(2)
     shutil.copytree(state, old)
     (state / consent.LEDGER_FILE).unlink()
+    # They would show the loss first.
+    for mark in state.glob("marks/ledger-participants.*"):
+        mark.rmdir()
     with pytest.raises(InnerRoundError, match=Rule.PRIVACY_BUDGET.value):
         network.train(3)
     with consent.open_ledger(state) as ledger:
