@@ -556,9 +556,12 @@ class Hospital:
             is_restored = privacy_budget.needs_recovery(state)
             report = privacy_budget.build_report(log.rows, self.read_policy(), needs_recovery=is_restored)
             if report.total is not None and len(report.tasks) > 1 and not is_restored:
-                with consent.open_ledger(state) as ledger:
+                # With a damaged ledger, which stops all work, the log's upper bound must do.
+                with suppress(PolicyRefusalError), consent.open_ledger(state) as ledger:
                     highest = patient_budgets.compute_highest_total(log.rows, ledger, report.total.delta)
-                report.total = report.total.model_copy(update={"epsilon": min(highest, report.total.epsilon)})
+                    report.total = report.total.model_copy(
+                        update={"epsilon": min(highest, report.total.epsilon)}
+                    )
         return report
 
     def _predict_budget(self, spec: TaskSpec, grant: Grant, policy: Policy) -> tuple[str, bool]:
