@@ -92,7 +92,7 @@ _SERVICES = Batch(
         "property",
         "unit",
     ),
-    24,
+    23,
     processes=3,
 )
 
@@ -148,7 +148,7 @@ SUITES: Mapping[str, Sequence[Batch]] = {
     "system": [
         Batch(
             ("e2e/test_operator_guide.py", f"{_LOCAL}/test_train_document.py", "integration/examples"),
-            7,
+            10,
             (
                 "docs/tutorials",
                 "docs/how-to/operator-api.md",
@@ -189,14 +189,16 @@ SUITES: Mapping[str, Sequence[Batch]] = {
         Batch(("deploy/containers/test_release.py",), 4, ("pyproject.toml", "constraints.txt"), processes=1),
         Batch(
             ("deploy/containers",),
-            15,
+            19,
             ("deploy/containers", "deploy/kubernetes"),
             processes=1,
             prerequisites=("var/tools/.containers",),
         ),
-        Batch(("deploy/test_hub.py",), 6, ("deploy/hub", "deploy/proxy"), processes=1),
-        Batch(("deploy/test_pilot.py",), 6, ("deploy/install.sh", "deploy/install_packages.py"), processes=1),
-        Batch(("deploy",), 17, ("deploy/node", "collegium/common/machine"), processes=1),
+        Batch(
+            ("deploy/test_networks.py", "deploy/test_pilot.py", "deploy"),
+            20,
+            ("deploy/hub", "deploy/node", "deploy/proxy", "deploy/install.sh", "collegium/common/machine"),
+        ),
     ],
     "release": [
         Batch(("bench",), 13, ("contracts/aggregation", "contracts/adapter"), shares_fixtures=False),
@@ -212,11 +214,12 @@ ALWAYS = ("core", "services")
 def plan_week(batches: Mapping[str, Batch]) -> list[list[str]]:
     """Return the names of each weekday's batches, Monday first, so that the days take about equally long.
 
-    Each batch goes to the day that is shortest so far, starting with the longest (Graham, 1969).
+    Each batch goes to the day that is shortest so far, starting with the longest (Graham, 1969). The longest
+    fall on the weekend.
     """
     days: list[list[str]] = [[] for _ in calendar.day_name]
     for name in sorted(batches, key=lambda name: -batches[name].minutes):
-        min(days, key=lambda day: sum(batches[each].minutes for each in day)).append(name)
+        min(reversed(days), key=lambda day: sum(batches[each].minutes for each in day)).append(name)
     return days
 
 
@@ -239,9 +242,16 @@ def list_changed_files(repository: Path = REPOSITORY) -> list[str]:
 
 
 def find_affected_batches(files: Sequence[str]) -> list[str]:
-    """Return the names of the weekly batches that cover any of these files, those with the most first."""
-    counts = {name: sum(map(batch.covers, files)) for name, batch in WEEKLY.items()}
-    return sorted(filter(counts.get, counts), key=lambda name: -counts[name])
+    """Return the names of the weekly batches that cover any of these files, those with the most first.
+
+    Today's precede the others, so that changes too wide for one run still reach every batch in turn.
+    """
+    counts, today = {name: sum(map(batch.covers, files)) for name, batch in WEEKLY.items()}, _list_today()
+    return sorted(filter(counts.get, counts), key=lambda name: (name not in today, -counts[name]))
+
+
+def _list_today() -> list[str]:
+    return plan_week(WEEKLY)[datetime.now(UTC).weekday()]
 
 
 def parse_suites(text: str) -> list[str]:
@@ -249,7 +259,7 @@ def parse_suites(text: str) -> list[str]:
     names: list[str] = []
     for choice in text.split(","):
         if choice == "today":
-            names += plan_week(WEEKLY)[datetime.now(UTC).weekday()]
+            names += _list_today()
         elif choice == "changed":
             names += find_affected_batches(list_changed_files())
         elif found := [name for name in BATCHES if choice in ("all", name, name.partition("/")[0])]:

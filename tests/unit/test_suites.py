@@ -27,7 +27,7 @@ from tests.support.paths import REPOSITORY
 TESTS = REPOSITORY / "tests"
 FILES = [file.relative_to(TESTS) for file in TESTS.rglob("test_*.py") if "node_modules" not in file.parts]
 MARKERS = [set(), {"slow"}, {"fault"}, {"system"}]
-SETUP_MINUTES = 6
+SETUP_MINUTES = 3
 """Installation and the documentation's build."""
 GUARDED = re.compile(r"identity/|permissions|priva|/policy/|protocol|^chain/|^hostile/|/machine/|test_api")
 
@@ -52,18 +52,23 @@ def test_the_suites_name_existing_paths() -> None:
 
 
 def test_ci_runs_every_batch_once_a_week_and_plans_less_than_an_hour() -> None:
-    (named,) = re.findall(r"--also changed .* (\S+),today$", (REPOSITORY / ".ci/run").read_text(), re.M)
-    assert ("core", *named.split(",")) == ALWAYS
+    script = (REPOSITORY / ".ci/run").read_text()
+    (daily,) = re.findall(r"make test SUITE=(\S+),today$", script, re.M)
+    (for_changes,) = re.findall(r"--also changed,today .* (\S+)$", script, re.M)
+    assert ("core", daily) == ("core", for_changes) == ALWAYS
     always, week = parse_suites(",".join(ALWAYS)), plan_week(WEEKLY)
     assert len(week) == 7
     assert sorted(chain(always, *week)) == sorted(BATCHES)
     assert max(sum(BATCHES[name].minutes for name in always + day) for day in week) + SETUP_MINUTES < 60
 
 
-def test_a_change_selects_the_batches_of_its_paths() -> None:
+def test_a_change_selects_the_batches_of_its_paths(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(suites, "_list_today", list)
     browser, containers = (find_batch(PurePath(file), set()) for file in ("browser", "deploy/containers"))
     files = ["deploy/containers/Containerfile", "tests/browser/actions.py", "tests/browser/conftest.py"]
     assert find_affected_batches(files) == [browser, containers]
+    monkeypatch.setattr(suites, "_list_today", lambda: ["gpu/1", containers])
+    assert find_affected_batches(files) == [containers, browser]
     assert find_affected_batches(["LICENSE", "tests/browser_like.py"]) == []
 
 
