@@ -127,7 +127,7 @@ SUITES: Mapping[str, Sequence[Batch]] = {
         # These mostly wait for timeouts, so they all run at once.
         Batch(
             ("faults/test_killed_flower.py",),
-            5,
+            6,
             ("tier_global/flower", "orchestrator/rounds"),
             processes=4,
             shares_fixtures=False,
@@ -159,7 +159,7 @@ SUITES: Mapping[str, Sequence[Batch]] = {
         Batch(("e2e",), 10, ("deploy/demo", "deploy/consortium/deployed", "tier_global/daemon")),
         Batch(
             (f"{_LOCAL}/nvflare/runners", f"{_LOCAL}/runners"),
-            4,
+            3,
             ("tier_local/nvflare", "tier_local/runners"),
         ),
         Batch(
@@ -182,11 +182,11 @@ SUITES: Mapping[str, Sequence[Batch]] = {
         ),
         Batch((f"{_LOCAL}/learning",), 6, ("tier_local/learning",)),
         Batch(
-            (_LOCAL,), 5, ("tier_local/cli", "tier_local/hospital", "tier_local/server", "tier_local/site")
+            (_LOCAL,), 6, ("tier_local/cli", "tier_local/hospital", "tier_local/server", "tier_local/site")
         ),
     ],
     "packaging": [
-        Batch(("deploy/containers/test_release.py",), 4, ("pyproject.toml", "constraints.txt"), processes=1),
+        Batch(("deploy/containers/test_release.py",), 3, ("pyproject.toml", "constraints.txt"), processes=1),
         Batch(
             ("deploy/containers",),
             19,

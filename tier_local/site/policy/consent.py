@@ -63,12 +63,12 @@ CREATE TABLE IF NOT EXISTS uses (
 CREATE TABLE IF NOT EXISTS vote_groups (min_records INTEGER NOT NULL, hashes BLOB NOT NULL);
 CREATE TABLE IF NOT EXISTS private_uses (task TEXT, unit BLOB, use TEXT, PRIMARY KEY (task, unit));
 CREATE TABLE IF NOT EXISTS private_offsets (task TEXT PRIMARY KEY, offsets TEXT NOT NULL);
--- An entry is a `Participation` as a line of JSON, and then the hashes of the patients that it adds.
+-- An entry is a `TaskParticipation` as a line of JSON, and then the hashes of the patients that it adds.
 CREATE TABLE IF NOT EXISTS participants (entry BLOB NOT NULL);
 """
 
 
-class Participation(NamedTuple):
+class TaskParticipation(NamedTuple):
     """A way to take part in a private task: in its statistics, or else in its training, votes or tests."""
 
     task_digest: str
@@ -265,7 +265,7 @@ class ConsentLedger:
         )
         return [uses[each] == use for each in hashes]
 
-    def read_participants(self) -> dict[Participation, set[bytes]]:
+    def read_participants(self) -> dict[TaskParticipation, set[bytes]]:
         """Return who took part in each private task, as the `keyed_hash` of each patient's hash."""
         return _read_participants(self._database)
 
@@ -273,7 +273,7 @@ class ConsentLedger:
         """Return everyone who is in `read_participants`."""
         return set[bytes]().union(*self.read_participants().values())
 
-    def add_participants(self, participation: Participation, hashes: set[bytes]) -> None:
+    def add_participants(self, participation: TaskParticipation, hashes: set[bytes]) -> None:
         """Store that these patients take part in a private task, or that it has found nobody to take part."""
         known = self.read_participants().get(participation)
         if known is None or (hashes := hashes - known):
@@ -420,15 +420,15 @@ def _require_marks(ledger: ConsentLedger, marks: Marks, folder: Path) -> list[Ma
         ) from None
 
 
-def _read_participants(database: sqlite3.Connection) -> dict[Participation, set[bytes]]:
-    found = defaultdict[Participation, set[bytes]](set)
+def _read_participants(database: sqlite3.Connection) -> dict[TaskParticipation, set[bytes]]:
+    found = defaultdict[TaskParticipation, set[bytes]](set)
     if database.execute("PRAGMA table_info(participants)").fetchall():
         for (entry,) in database.execute("SELECT entry FROM participants"):
             header, _, joined = entry.partition(b"\n")
-            found[Participation(*json.loads(header))].update(_split_hashes(joined))
+            found[TaskParticipation(*json.loads(header))].update(_split_hashes(joined))
     # Release 0.2.0 stored only these reservations.
     for task_digest, unit in database.execute("SELECT task, unit FROM private_uses"):
-        found[Participation(task_digest, is_statistics=False)].add(unit)
+        found[TaskParticipation(task_digest, is_statistics=False)].add(unit)
     return dict(found)
 
 

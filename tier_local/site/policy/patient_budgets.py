@@ -20,7 +20,7 @@ from contracts.task.privacy import DifferentialPrivacy
 from tier_local.common.errors import PolicyRefusalError
 from tier_local.common.rules import Rule
 from tier_local.privacy.accounting import Usage, compose_tasks
-from tier_local.site.policy.consent import ConsentLedger, Participation
+from tier_local.site.policy.consent import ConsentLedger, TaskParticipation
 from tier_local.site.policy.egress import EgressRow, PrivacyEvent, select_events
 from tier_local.site.policy.schema import Policy
 
@@ -59,7 +59,7 @@ class PatientBudgets:
         everybody = _list_participations(self._charges) - participants.keys()
 
         @cache
-        def is_spent(own: frozenset[Participation]) -> bool:
+        def is_spent(own: frozenset[TaskParticipation]) -> bool:
             return self._compute_reserved(own | everybody) > self.policy.privacy.max_total_epsilon
 
         return {each for each in patients if is_spent(_find_own(participants, each))}
@@ -78,9 +78,9 @@ class PatientBudgets:
     def _charges(self) -> list[PrivacyEvent]:
         return select_events(self.rows, PrivacyEvent)
 
-    def _compute_reserved(self, known: Set[Participation]) -> float:
+    def _compute_reserved(self, known: Set[TaskParticipation]) -> float:
         """Return a patient's total if they join this task, and their approved tasks spend all they may."""
-        own = {*known, *(Participation.from_use(self.task_digest, use) for use in self.uses)}
+        own = {*known, *(TaskParticipation.from_use(self.task_digest, use) for use in self.uses)}
         tasks = {self.task_digest: (self.settings, Usage())} | _sum_tasks(self._charges, own)
         grants = self.policy.grants
         for task, is_statistics in (each for each in own if each.task_digest in tasks):
@@ -101,7 +101,7 @@ def compute_highest_total(rows: Sequence[EgressRow], ledger: ConsentLedger, delt
     histories = {_find_own(participants, each) for each in ledger.list_private_patients()}
     return max(
         compose_tasks(_sum_tasks(charges, own | everybody).values(), delta)
-        for own in histories or [frozenset[Participation]()]
+        for own in histories or [frozenset[TaskParticipation]()]
     )
 
 
@@ -114,7 +114,7 @@ def sum_usage(charges: Iterable[PrivacyEvent]) -> Usage:
 
 
 def _sum_tasks(
-    charges: Sequence[PrivacyEvent], known: Set[Participation]
+    charges: Sequence[PrivacyEvent], known: Set[TaskParticipation]
 ) -> dict[str, tuple[DifferentialPrivacy, Usage]]:
     """Return each task's settings, and its work on a patient who has taken part in these ways."""
     # Those of a task's first charge, so that no later row can make what it has spent look cheaper.
@@ -130,13 +130,15 @@ def _sum_tasks(
     }
 
 
-def _find_own(participants: dict[Participation, set[bytes]], patient: bytes) -> frozenset[Participation]:
+def _find_own(
+    participants: dict[TaskParticipation, set[bytes]], patient: bytes
+) -> frozenset[TaskParticipation]:
     return frozenset(each for each, patients in participants.items() if patient in patients)
 
 
-def _list_participations(charges: Iterable[PrivacyEvent]) -> frozenset[Participation]:
+def _list_participations(charges: Iterable[PrivacyEvent]) -> frozenset[TaskParticipation]:
     return frozenset(map(_get_participation, charges))
 
 
-def _get_participation(charge: PrivacyEvent) -> Participation:
-    return Participation.from_use(charge.task_digest, charge.use)
+def _get_participation(charge: PrivacyEvent) -> TaskParticipation:
+    return TaskParticipation.from_use(charge.task_digest, charge.use)

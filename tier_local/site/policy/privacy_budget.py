@@ -145,7 +145,7 @@ class TaskAccount:
         hashes = {ledger.keyed_hash(each): each for each in patients}
         spent = set() if self.has_waiver else self._view_patients(use).find_spent(ledger, hashes.keys())
         enrolled = hashes.keys() - spent
-        participation = consent.Participation.from_use(self.task_digest, use)
+        participation = consent.TaskParticipation.from_use(self.task_digest, use)
         has_counted = participation.is_statistics and self.released.statistics > 0
         # Release 0.2.0 did not store whom it counted. A list begun now would refund all who are not on it.
         if not has_counted or participation in ledger.read_participants():
