@@ -139,7 +139,7 @@ def test_every_cause_of_a_wait_is_shown(console: Console, task: DraftedTask) -> 
     console.sign_in(Scope.REVIEW)
     console.check("In round 2", *(each.describe().removeprefix("network ") for each in waits))
     console.visit("counts")
-    assert [each.is_checked() for each in console.page.locator("[name=use]").all()] == [False, False, True]
+    assert [each.is_checked() for each in console.page.locator("[name=use]").all()] == [False, False, True, False]
 
 
 def test_an_operator_sees_what_happened_and_pauses(console: Console, task: DraftedTask) -> None:
