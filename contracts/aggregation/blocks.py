@@ -6,7 +6,7 @@ Elementwise results do not depend on the block size.
 Shape suffixes: N contributions, B elements of a block.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
 import numpy as np
 from numpy.typing import NDArray
@@ -23,13 +23,16 @@ BLOCK = 1 << 15
 """Default block length: two float64 rows and one float32 row fit in a core's cache."""
 
 
-def blocks(adapters_N: Sequence[Tensors], block: int) -> Iterator[list[FloatArray]]:
+def blocks(
+    adapters_N: Sequence[Tensors], block: int, names: Iterable[str] | None = None
+) -> Iterator[list[FloatArray]]:
     """Iterate over N adapters in step, yielding the same slice of a flattened tensor from each.
 
     Tensors come in name order, in slices of at most ``block`` elements. The slices are views, except that a
     non-contiguous tensor is copied. For a tensor above ``SLICE_VALUES``, ``block`` must divide that number.
+    With ``names``, the other tensors are left out.
     """
-    for name in sorted(adapters_N[0]):
+    for name in sorted(adapters_N[0] if names is None else names):
         for slices_N in zip(*(iter_slices(adapter, name) for adapter in adapters_N), strict=True):
             flat_N = [values.reshape(-1) for values in slices_N]
             for start in range(0, flat_N[0].size, block):

@@ -37,7 +37,7 @@ def count_hospital_bytes(spec: TaskSpec, proposals: int) -> int:
     The hospital computed the parent in the last vote. In round 1 it also downloads that.
     """
     training_bytes = (
-        spec.training.inner_rounds * _count_inner_round_bytes(spec) - get_inner_format(spec).file_bytes
+        spec.training.max_inner_rounds * _count_inner_round_bytes(spec) - get_inner_format(spec).file_bytes
     )
     return training_bytes + proposals * get_proposal_format(spec).file_bytes
 

@@ -97,9 +97,9 @@ CONFLICTS = (
     Conflict((_F.GRADIENT_AVERAGING, _F.PLUGIN_TRAINER), "only the built-in trainer returns gradients"),
     Conflict((_F.GRADIENT_AVERAGING, _F.PEER_WORKFLOW), "the network's server runs the optimiser"),
     Conflict((_F.GRADIENT_AVERAGING, _F.INNER_ROUNDS), "it averages at every step already"),
-    Conflict((_F.GRADIENT_AVERAGING, _F.FREEZE_A), "the server's optimiser updates all tensors"),
     Conflict((_F.GRADIENT_AVERAGING, _F.BATCH_NORM), "running statistics have no gradient"),
     Conflict((_F.WEIGHT_DECAY, _F.FULL, _F.GRADIENT_AVERAGING), "the server lacks the base weights; use 0"),
+    Conflict((_F.WEIGHT_DECAY, _F.FREEZE_A, _F.GRADIENT_AVERAGING), "the server would decay A too; use 0"),
     # Differential privacy
     Conflict((_F.PLUGIN_TRAINER, _F.PRIVACY), "only the built-in trainer clips gradients and adds noise"),
     Conflict(
@@ -107,7 +107,6 @@ CONFLICTS = (
         "such a layer mixes patients; use GroupNorm or LayerNorm",
     ),
     Conflict((_F.TINY_CLIP_NORM, _F.PRIVACY), "gradient norms would underflow"),
-    Conflict((_F.GRADIENT_AVERAGING, _F.PRIVACY), "its gradients get no noise"),
     Conflict((_F.EPOCHS, _F.PRIVACY), "the steps would depend on the data; set only steps"),
     Conflict((_F.SITE_WEIGHTS, _F.PRIVACY), 'sizes depend on the data; use "equal"'),
     Conflict((_F.NETWORK_WEIGHTS, _F.PRIVACY), 'sizes depend on the data; use "mean", or equal weights'),

@@ -9,7 +9,7 @@ from typing import Any
 
 from contracts.aggregation.spec import COORDINATE_WISE_RULES
 from contracts.task.compatibility import Feature, find_conflict
-from contracts.task.privacy import DEFAULT_DELTA, DifferentialPrivacy
+from contracts.task.privacy import DEFAULT_DELTA, SPARE_ROUNDS, DifferentialPrivacy
 from contracts.task.tags import Tags, get_tags
 
 DraftSettings = Mapping[str, Any]
@@ -32,6 +32,9 @@ _SHARED_PASS_TOKENS = 1024
 """Private patients share a pass only where records are so short that it saves time."""
 _SAMPLE_RATE, _MAX_BATCH_SIZE = 0.4, 4096
 """Noise matters less in large batches. Even larger ones cost more time, and barely improve the result."""
+_LANGUAGE_SAMPLE_RATE = 0.2
+"""Half the time, for a sixth more noise."""
+_MIN_PRIVATE_STEPS = 10
 _VOTES_PER_ROUND = 3
 """The vote, which is one job however many networks propose, the attestation, and one for aborted rounds."""
 _SCORE_NOISE = 20
@@ -77,10 +80,11 @@ def recommend_settings(given: DraftSettings, hospital_size: int) -> dict[str, An
     recommend = _recommend_for_language_model if is_language else _recommend_for_module
     settings = merge_settings(settings, recommend(merge_settings(settings, given), hospital_size))
     if given.get("privacy"):
-        # Fewer steps where each is a pass through all of a language model's blocks.
-        min_steps = 6 if is_language and not get_setting(given, "adapter.freeze_a") else 10
-        settings = merge_settings(settings, _recommend_for_privacy(given, hospital_size, min_steps))
-        if not is_language and not given.get("model"):
+        max_rate = _LANGUAGE_SAMPLE_RATE if is_language else _SAMPLE_RATE
+        settings = merge_settings(settings, _recommend_for_privacy(given, hospital_size, max_rate))
+        if is_language:
+            settings = merge_settings(settings, _recommend_for_private_language_model(given))
+        elif not given.get("model"):
             settings = merge_settings(settings, _recommend_for_private_scratch(given))
     else:
         settings["training"]["inner_rounds"] = fit_inner_rounds(given, settings["training"]["inner_rounds"])
@@ -91,9 +95,10 @@ def recommend_settings(given: DraftSettings, hospital_size: int) -> dict[str, An
 
 def recommend_budget(given: DraftSettings, rounds: int) -> dict[str, Any]:
     """Return δ, and the numbers of steps and jobs that a private task's noise must cover."""
+    spare_rounds = SPARE_ROUNDS if get_setting(given, "training.gradient_averaging") else 0
     return {
         "delta": DEFAULT_DELTA,
-        "max_steps": _get_number(given, "training.steps", 1) * rounds,
+        "max_steps": _get_number(given, "training.steps", 1) * (rounds + spare_rounds),
         "max_votes": _VOTES_PER_ROUND * rounds,
         "max_statistics": 2,
         # Noise that the author has fixed may not cover any.
@@ -202,15 +207,15 @@ def _recommend_tolerance(given: DraftSettings, records: int) -> float:
     return min(float(f"{nats:.2g}"), MAX_DRAFTED_TOLERANCE_NATS * step)
 
 
-def _recommend_for_privacy(given: DraftSettings, units: int, min_steps: int) -> DraftSettings:
+def _recommend_for_privacy(given: DraftSettings, units: int, max_rate: float) -> DraftSettings:
     """Replace the settings that differential privacy cannot cover."""
-    rate = _get_number(given, "privacy.sample_rate", min(_SAMPLE_RATE, _MAX_BATCH_SIZE / units))
+    rate = _get_number(given, "privacy.sample_rate", min(max_rate, _MAX_BATCH_SIZE / units))
     return {
         "data": {"stratum_weights": "examples", "max_vote_examples": None},
         "training": {
             "epochs": None,
             "gradient_averaging": None,
-            "steps": max(min_steps, math.ceil(1 / rate)),
+            "steps": max(_MIN_PRIVATE_STEPS, math.ceil(1 / rate)),
             "inner_rounds": 1,
             "batch_size": _clip(round(rate * units), 1, _MAX_BATCH_SIZE),
             "site_weights": "equal",
@@ -221,6 +226,16 @@ def _recommend_for_privacy(given: DraftSettings, units: int, min_steps: int) -> 
         "aggregation": {"rule": "mean"},
         # One bit per value would be spent mostly on the noise.
         "compression": None,
+    }
+
+
+def _recommend_for_private_language_model(given: DraftSettings) -> DraftSettings:
+    """Let a network's hospitals share their noise, and keep a classifier calibrated."""
+    has_rounds = get_setting(given, "training.inner_rounds", 1) != 1
+    has_server = get_setting(given, "training.workflow", "fedavg") == "fedavg"
+    return {
+        "training": {"gradient_averaging": has_server and not has_rounds},
+        "privacy": {"calibrated": True if get_setting(given, "data.labels") else None},
     }
 
 

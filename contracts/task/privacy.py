@@ -10,6 +10,8 @@ from contracts.spec_model import SpecModel
 
 DEFAULT_DELTA = 1e-5
 MIN_NOISE, MAX_NOISE = 0.3, 1e5
+SPARE_ROUNDS = 1
+"""Budget that a task with shared noise keeps for repeated steps. Other tasks replay their updates instead."""
 
 PrivacyUnit = Literal["patient", "record"]
 """Neighboring data sets differ by all records of one patient, or by one record and its copies."""
@@ -40,10 +42,10 @@ class DifferentialPrivacy(SpecModel):
         max_validations: The validation jobs that a hospital takes part in.
         label_noise_multiplier: The noise of the counts behind a hospital's label offsets, which it draws once
             per task. Required if the task states a mix of labels.
-        calibrated: Keep the probabilities of a classifier without a base model right (ADR 0108). It starts at
-            the task's mix of labels, and a patient's gradient gets the clip norm times the error of their
-            prediction. Plain clipping shortens the gradients of rare labels most. This does not affect ε.
-            A survival model's error is its martingale residual.
+        calibrated: Keep a classifier's probabilities right (ADR 0108). Without a base model or with a frozen
+            A, it starts at the task's mix of labels. A patient's gradient gets the clip norm times the error
+            of their prediction. Plain clipping shortens the gradients of rare labels most. This does not
+            affect ε. A survival model's error is its martingale residual.
     """
 
     unit: PrivacyUnit

@@ -27,7 +27,7 @@ from contracts.task.base_model import BaseModelSpec, NoSource
 from contracts.task.compatibility import MIN_PRIVATE_CLIP_NORM, Feature, find_conflict
 from contracts.task.compression import Compression, NoCompression
 from contracts.task.data import Data, ExampleRecord, get_label_shares, get_strata, is_builtin_kind
-from contracts.task.privacy import DifferentialPrivacy
+from contracts.task.privacy import SPARE_ROUNDS, DifferentialPrivacy
 from contracts.task.training import BUILTIN_TRAINER, Training
 from contracts.versions import SCHEMA_KEY, TASK_SPEC, FormatError
 
@@ -120,8 +120,11 @@ class TaskSpec(SpecModel):
                 'and data.stratum_weights is not "examples"'
             )
         predicts_risks = self.data.labels or self.data.tags.has_censoring
-        if self.privacy.calibrated and not (predicts_risks and self.is_from_scratch):
-            raise ValueError("privacy.calibrated is only for labels or survival, without a base model")
+        is_supported = self.is_from_scratch or self.data.tags.generates_text
+        if self.privacy.calibrated and not (predicts_risks and is_supported):
+            raise ValueError(
+                "privacy.calibrated needs labels or survival, and a causal language model or no base model"
+            )
         return self
 
     @model_validator(mode="after")
@@ -179,6 +182,25 @@ class TaskSpec(SpecModel):
         return self.privacy is not None
 
     @property
+    def shares_noise(self) -> bool:
+        """Whether a network's server takes each DP-SGD step, on a masked sum of its sites' gradients.
+
+        Hospitals that rely on each other then add one noise between them, instead of one each (ADR 0132).
+        """
+        return self.has_noisy_updates and self.training.gradient_averaging
+
+    @property
+    def masks_updates(self) -> bool:
+        """Whether a network's server gets only the sum of its sites' updates or gradients."""
+        return self.training.secure_aggregation or self.shares_noise
+
+    def masks(self, job_kind: str) -> bool:
+        """Return whether the results of this kind of job leave a site only as part of a sum."""
+        return {"train": self.masks_updates, "evaluate": self.training.secure_aggregation}.get(
+            job_kind, False
+        )
+
+    @property
     def has_noisy_losses(self) -> bool:
         """Whether the loss sums and counts of a site's vote have noise, so that they can have any value."""
         return self.privacy is not None
@@ -221,7 +243,10 @@ class TaskSpec(SpecModel):
     @property
     def max_rounds(self) -> int | None:
         """The rounds of training that the privacy budget pays for; None without differential privacy."""
-        return None if self.privacy is None else self.privacy.max_steps // self.training.steps
+        if self.privacy is None:
+            return None
+        spare_rounds = SPARE_ROUNDS if self.shares_noise else 0
+        return max(1, self.privacy.max_steps // self.training.steps - spare_rounds)
 
     @property
     def default_terms(self) -> dict[str, object]:

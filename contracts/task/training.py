@@ -95,7 +95,8 @@ class Training(SpecModel):
             few gradients reveals their examples to the network's server.
         gradient_averaging: Make every step an inner round, in which the sites send the gradient of one batch
             and the network's server runs the optimiser, whose state lasts for the round. All sites then take
-            the steps of a site of average size. Each hospital's policy must allow this.
+            the steps of a site of average size. Without differential privacy, each hospital's policy must
+            allow this. With it, see ``TaskSpec.shares_noise``.
         site_weights: Whether a network weights the sites by their capped number of examples, or equally.
         adam_epsilon: Gradients well below this give steps in proportion to their size, as in SGD.
     """

@@ -127,6 +127,7 @@ class CustomData:
             model_cache=model_cache,
             columns=parse_assignments(self.columns, "--column"),
             one_row_per_person=self.one_row_per_person,
+            private=False,
         )
         try:
             task = draft().expand()

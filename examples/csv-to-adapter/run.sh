@@ -16,7 +16,8 @@ data=$(dirname "$0")/synthetic-referrals.csv
 mkdir "$out"
 cache=(--model-cache "$out/models")
 
-collegium draft "$data" --one-row-per-person --model "$model" --rounds 2 "${cache[@]}" --out "$out/task.toml"
+# The records are synthetic, and too few to learn from under noise.
+collegium draft "$data" --one-row-per-person --no-private --model "$model" --rounds 2 "${cache[@]}" --out "$out/task.toml"
 # A real hospital votes only on groups of five records, which so small a file cannot always fill.
 collegium simulate "$out/task.toml" "$data" --networks 2 --policy min_group_records=1 "${cache[@]}" --out "$out/run"
 

@@ -39,7 +39,13 @@ def draft_task(epsilon: float | None) -> dict[str, Any]:
     sample = make_scratch_folder() / "sample.jsonl"
     sample.write_text("\n".join(list_lines(0)[: TARGETS // 2 + sum(CANARY_COPIES)]))
     task = collegium.draft(
-        sample, _MODEL, one_row_per_person=True, epsilon=epsilon, model_cache=add_model(), warn=lambda _: None
+        sample,
+        _MODEL,
+        one_row_per_person=True,
+        private=epsilon is not None,
+        epsilon=epsilon,
+        model_cache=add_model(),
+        warn=lambda _: None,
     )
     if epsilon is not None:
         task = task.update(hospital_size=TARGETS // 2 + len(CANARY_COPIES), privacy={"unit": "patient"})

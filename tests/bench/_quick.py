@@ -14,6 +14,8 @@ from itertools import product
 from statistics import fmean, stdev
 from typing import TypeVar
 
+import torch
+
 from contracts.task.defaults import DraftSettings
 from tests.bench._flat_baselines import BASELINES
 from tests.bench._methods import train_federated
@@ -43,7 +45,7 @@ def run() -> Iterator[Row]:
         yield _count_refusals(tried)
         return
     ours, jobs = _simulate({}), list(product(BASELINES, _TASKS))
-    baselines = dict(zip(jobs, _map(_measure_baseline, jobs), strict=True))
+    baselines = dict(zip(jobs, map_on_cores(_measure_baseline, jobs), strict=True))
     for baseline in BASELINES:
         prefix = f"learning.quick.vs_{baseline}_nats"
         rows = {name: _compare(f"{prefix}.{name}", ours[name], *baselines[baseline, name]) for name in _TASKS}
@@ -62,7 +64,7 @@ def run_compression() -> Iterator[Row]:
 
 
 def _simulate(changes: DraftSettings) -> Runs:
-    results = iter(_map(partial(_measure, changes), list(product(_TASKS, SEEDS))))
+    results = iter(map_on_cores(partial(_measure, changes), list(product(_TASKS, SEEDS))))
     return {name: [next(results) for _ in SEEDS] for name in _TASKS}
 
 
@@ -77,7 +79,7 @@ def _measure_baseline(baseline: str, name: str) -> tuple[list[Result], str]:
         return BASELINES[baseline].measure(name, tasks)
 
 
-def _map(function: Callable[..., T], jobs: Sequence[tuple[object, ...]]) -> list[T]:
+def map_on_cores(function: Callable[..., T], jobs: Sequence[tuple[object, ...]]) -> list[T]:
     """Run jobs side by side, each in a process that has one core to itself."""
     # Before forking, so that they share the model, and this process removes their folders.
     add_model()
@@ -92,6 +94,8 @@ def _map(function: Callable[..., T], jobs: Sequence[tuple[object, ...]]) -> list
 
 def _take_core(free: "multiprocessing.SimpleQueue[int]") -> None:
     os.sched_setaffinity(0, {free.get()})
+    # OpenMP's threads do not survive a fork.
+    torch.set_num_threads(1)
 
 
 def _compare(name: str, ours: Sequence[Result], theirs: Sequence[Result], settings: str = "") -> Row:

@@ -78,7 +78,7 @@ def _write_medquad(folder: Path) -> DraftSettings:
     with find_medquad() as source:
         if source is None:
             raise ValueError("set DATA to the folder that holds `medquad`")
-        institutes = sorted(map(_read_short_answers, sorted(source.glob("*.jsonl.gz"))), key=len)[-6:]
+        institutes = sorted(map(read_short_answers, sorted(source.glob("*.jsonl.gz"))), key=len)[-6:]
     pools = [random.Random(0).sample(each, len(each)) for each in institutes]
     # Half the records, because the head scores the whole vocabulary for every token of an answer.
     hospitals = [each[_HELDOUT:][: _TRAINING // 2 + _HELDOUT] for each in pools]
@@ -86,7 +86,7 @@ def _write_medquad(folder: Path) -> DraftSettings:
     return {"rounds": 2}
 
 
-def _read_short_answers(file: Path) -> Rows:
+def read_short_answers(file: Path) -> Rows:
     """Return one chat for each distinct question and distinct first sentence of an answer."""
     with gzip.open(file) as lines:
         rows = list(map(json.loads, lines))

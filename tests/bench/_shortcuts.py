@@ -29,11 +29,21 @@ _compute_hidden_states = ActivationCache.hidden_states
 def skip_redundant_work(task: Task) -> Iterator[None]:
     """Keep a task's frozen activations on disk, and run its last MLP only where a loss reads the output."""
     file = make_scratch_folder() / _STORE.name if TINY else _STORE
+    with (
+        keep_activations(file, task.spec.base_model.digest),
+        patch.object(ActivationCache, "hidden_states", _compute_read_states),
+    ):
+        yield
+
+
+@contextmanager
+def keep_activations(file: Path, model: str) -> Iterator[None]:
+    """Compute each example's frozen activations once, and keep them in a file under a name for the model."""
     file.parent.mkdir(parents=True, exist_ok=True)
     states: dict[bytes, Tensor] = {}
 
     def lookup(cache: Any, rows: Sequence[Example]) -> list[Tensor]:
-        prefix = f"{task.spec.base_model.digest} {len(cache._blocks)} ".encode()
+        prefix = f"{model} {len(cache._blocks)} ".encode()
         keys = {row: prefix + row.input_ids.tobytes() for row in rows}
         for row in (row for row in rows if keys[row] not in states):
             for (value,) in database.execute("SELECT value FROM states WHERE key = ?", [keys[row]]):
@@ -49,7 +59,7 @@ def skip_redundant_work(task: Task) -> Iterator[None]:
 
     with closing(sqlite3.connect(file, timeout=600)) as database:
         database.execute("CREATE TABLE IF NOT EXISTS states (key BLOB PRIMARY KEY, value BLOB)")
-        with patch.multiple(ActivationCache, _lookup=lookup, hidden_states=_compute_read_states):
+        with patch.object(ActivationCache, "_lookup", lookup):
             yield
 
 

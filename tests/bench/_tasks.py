@@ -190,7 +190,7 @@ def build_default_task(seed: int) -> Task:
 
 
 def draft_task(folder: Path, blocks: int, seed: int, changes: DraftSettings) -> Task:
-    """Build what `collegium draft --blocks` makes of the records in `folder/data`, with these changes."""
+    """Build `collegium draft --no-private --blocks` for the records in `folder/data`, with these changes."""
     rows = [
         json.loads(line) | {"site": str(file)}
         for file in sorted(folder.rglob(TRAINING_FILE))
@@ -199,6 +199,7 @@ def draft_task(folder: Path, blocks: int, seed: int, changes: DraftSettings) -> 
     draft = collegium.draft(
         rows,
         str(collegium.Task.load(PROFILE.draft).spec.base_model.source),
+        private=False,
         blocks=blocks,
         site_column="site",
         one_row_per_person=True,

@@ -72,7 +72,12 @@ def _draft_task(folder: Path) -> tuple[TaskSpec, Parent]:
     random_llama.write(folder / "model")
     records = [{"prompt": f"{number}?", "completion": f"{7 * number}"} for number in range(100)]
     drafted = collegium.draft(
-        records, folder / "model", one_row_per_person=True, model_cache=folder / "models", warn=len
+        records,
+        folder / "model",
+        private=False,
+        one_row_per_person=True,
+        model_cache=folder / "models",
+        warn=len,
     ).spec
     rank = drafted.adapter.rank
     zeros = {

@@ -12,7 +12,7 @@ import numpy as np
 from cryptography.hazmat.primitives.asymmetric import rsa
 from torch.utils.flop_counter import FlopCounterMode
 
-from tests.bench import _leakage, _private_tables, _steering
+from tests.bench import _leakage, _private_lora, _private_tables, _steering
 from tests.bench._private_accuracy import measure_accuracy
 from tests.bench._rows import Row
 from tests.bench._size import TINY
@@ -171,6 +171,7 @@ def _count_masking_bytes(seed: int) -> float:
 PARTS = {
     "cost": measure_costs,
     "accuracy": measure_accuracies,
+    "lora": _private_lora.run,
     "leakage": measure_leakage,
     "tables": _private_tables.run,
     "steering": measure_steering,

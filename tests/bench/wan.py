@@ -81,6 +81,7 @@ def _create_language_consortium(folder: Path) -> Consortium:
     task = collegium.draft(
         rows[:_HOSPITAL_RECORDS],
         model,
+        private=False,
         one_row_per_person=True,
         model_cache=folder / "models",
         warn=lambda _: None,

@@ -1,22 +1,29 @@
 """A network in the `simulator` environment, whose hospitals have policies."""
 
 import json
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
+
+import pytest
 
 from contracts.adapter.manifest import Tensors
 from contracts.validation.statistics import NetworkValidation
 from tests.support.kind_data import Rows, write_rows
 from tests.support.local_policies import Hospital
+from tier_local.common.errors import JobFailedError
 from tier_local.common.network import Network
 from tier_local.common.report import EvaluateReport
 from tier_local.learning.plugins.store import install_plugin
 from tier_local.learning.tasks.task import Task
-from tier_local.runners import commands
+from tier_local.messages import Meta, Precheck, Request, decode_request, encode_failure, encode_request
+from tier_local.runners import commands, in_process
+from tier_local.server.sums import MaskedSum, WeightedTerms
+from tier_local.site.handlers import handle_request
 from tier_local.site.policy.egress import EgressEvent, read_rows
+from tier_local.site.settings import SiteFile
 
-TABLE = {
+TABLE: dict[str, Any] = {
     "schema": "collegium.task/3",
     "name": "table",
     "base_model": {"source": {"kind": "none"}},
@@ -31,6 +38,32 @@ TABLE = {
     "training": {"steps": 10, "batch_size": 16, "learning_rate": 0.1, "seed": 1},
     "aggregation": {"rule": "mean"},
 }
+Change = Callable[[str, Request, Any], dict[str, Any] | None]
+"""Takes a site, its request and the transport; returns changes to the request, or None to drop out."""
+
+
+def intercept_requests(monkeypatch: pytest.MonkeyPatch, change: Change) -> None:
+    """Pass every request but the precheck through `change`, as a malicious server or a bad link would."""
+
+    def deliver(site: SiteFile, task: Meta, transport: Any, *rest: Any) -> Meta:
+        request = decode_request(task)
+        if (update := {} if isinstance(request, Precheck) else change(site.site, request, transport)) is None:
+            return encode_failure(JobFailedError("killed"))
+        return handle_request(site, encode_request(request.model_copy(update=update)), transport, *rest)
+
+    monkeypatch.setattr(in_process, "handle_request", deliver)
+
+
+def record_sums(monkeypatch: pytest.MonkeyPatch) -> list[Tensors]:
+    """Return a list that receives every masked sum of updates that a server opens."""
+    collect, sums = MaskedSum.collect_updates, list[Tensors]()
+
+    def record(*arguments: Any) -> WeightedTerms:
+        sums.extend((terms := collect(*arguments)).tensors)
+        return terms
+
+    monkeypatch.setattr(MaskedSum, "collect_updates", record)
+    return sums
 
 
 class SimulatedNetwork:

@@ -16,7 +16,9 @@ from contracts.aggregation.factors import factor_names
 from contracts.aggregation.refit import fit_a, fit_b
 from contracts.job import Job
 from contracts.task import TaskSpec
+from contracts.task.compatibility import Feature
 from contracts.task.data import get_strata
+from tier_local.learning.training.initial_adapter import LORA_A
 from tier_local.learning.training.scoring import LOSS_DECIMALS, StratumSums
 from tier_local.messages import MaskedPart
 from tier_local.privacy.masking import VALUE_BYTES, UnmaskedSum
@@ -24,6 +26,8 @@ from tier_local.privacy.masking import VALUE_BYTES, UnmaskedSum
 UPDATE_RESOLUTION, VOTE_RESOLUTION = 2.0**-24, 10.0**-LOSS_DECIMALS
 MAX_CHANGE = 127.0
 """A weighted mean of such values fits into int32, in units of `UPDATE_RESOLUTION`."""
+NOISY_RESOLUTION = 2.0**-16
+"""For shared noise, in clip norms: no task can then make a share so small that it is rounded away."""
 _BLOCK_SIZE = 1 << 18
 
 
@@ -39,7 +43,7 @@ def count_upload_bytes(job: Job, part: MaskedPart) -> int:
     if part == "vote":
         return VALUE_BYTES * len(job.evaluated_adapters) * _count_vote_values(spec)
     return VALUE_BYTES * sum(
-        math.prod(each.shape) for each in spec.manifest.tensors if _is_in(each.name, part)
+        math.prod(each.shape) for each in spec.manifest.tensors if _is_in(spec, each.name, part)
     )
 
 
@@ -56,8 +60,11 @@ def iter_update_terms(
         fitted: For `lora_A`, an adapter with the result of the sum `lora_B`.
     """
     if part == "update":
-        for new, old in blocks([trained, start], _BLOCK_SIZE):
-            yield new.astype(np.float64) - (0 if spec.training.gradient_averaging else old)
+        names = [name for name in start if _is_in(spec, name, part)]
+        for new, old in blocks([trained, start], _BLOCK_SIZE, names):
+            yield (new.astype(np.float64) - (0 if spec.training.gradient_averaging else old)) / _get_unit(
+                spec
+            )
         return
     rule = spec.aggregation
     assert rule.space != "factors"
@@ -71,13 +78,14 @@ def iter_update_terms(
 def apply_update_sum(
     spec: TaskSpec, part: MaskedPart, start: Tensors, total: UnmaskedSum
 ) -> Iterator[NamedTensor]:
-    """Yield, slice by slice, `start` plus a sum of `iter_update_terms`; or the mean gradient."""
+    """Yield, slice by slice, `start` plus a sum of `iter_update_terms`; or the gradient."""
+    resolution = (NOISY_RESOLUTION if spec.shares_noise else UPDATE_RESOLUTION) * _get_unit(spec)
     for name, old in iter_named_slices(start):
-        if _is_in(name, part):
-            change = total.read(old.size, UPDATE_RESOLUTION).reshape(old.shape)
-            yield name, (change if spec.training.gradient_averaging else old + change).astype(old.dtype)
+        base = np.zeros_like(old) if spec.training.gradient_averaging else old
+        if _is_in(spec, name, part):
+            yield name, (base + total.read(old.size, resolution).reshape(old.shape)).astype(old.dtype)
         else:
-            yield name, old
+            yield name, base
 
 
 def iter_vote_terms(sums: Mapping[str, StratumSums]) -> Iterator[Float64Array]:
@@ -100,5 +108,12 @@ def _count_vote_values(spec: TaskSpec) -> int:
     return 2 * (len(get_strata(spec.data)) + 1)
 
 
-def _is_in(name: str, part: MaskedPart) -> bool:
+def _get_unit(spec: TaskSpec) -> float:
+    return spec.training.max_grad_norm if spec.shares_noise else 1.0
+
+
+def _is_in(spec: TaskSpec, name: str, part: MaskedPart) -> bool:
+    if spec.training.gradient_averaging and spec.features[Feature.FREEZE_A]:
+        # A frozen tensor has no gradient, and must get no noise.
+        return not name.endswith(LORA_A)
     return part == "update" or name.endswith(f".{part}.weight")

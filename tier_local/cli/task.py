@@ -68,7 +68,7 @@ def draft(
         bool | None,
         typer.Option(
             "--private/--no-private",
-            help="Train with differential privacy. Default: yes, unless there is a --model. "
+            help="Train with differential privacy. Default: yes, unless there is both --model and --kind. "
             "Without it, each hospital has to waive it for its data set.",
         ),
     ] = None,
@@ -86,7 +86,8 @@ def draft(
         int | None, typer.Option(help="Adapt only this many top blocks of a language model, which is faster.")
     ] = None,
     freeze_a: Annotated[
-        bool, typer.Option("--freeze-a", help="Train only LoRA's B; use it with --public-texts.")
+        bool,
+        typer.Option("--freeze-a", help="Train only LoRA's B in the last layer, as a private task does."),
     ] = False,
     public_texts: Annotated[
         Path | None,

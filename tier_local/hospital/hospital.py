@@ -88,6 +88,7 @@ from tier_local.site.policy.task_review import (
     describe_parties,
     describe_task,
     describe_weights,
+    find_reliance_risks,
     find_risks,
 )
 from tier_local.site.records import InventoryPermit
@@ -156,6 +157,8 @@ class OfferReview(HospitalTask):
     """
 
     planned_rounds: int
+    noise_peers: list[str]
+    """The hospitals on which an approval can rely for their shares of the noise."""
     has_base_model: bool
     conflict: str | None = None
     description: list[str]
@@ -350,8 +353,19 @@ class Hospital:
         uses: Sequence[str] | None = None,
         days: int | None = None,
         outside_weights: Sequence[str] | None = None,
+        relies_on: Sequence[str] | None = None,
     ) -> Grant:
         """Return what an approval would grant. A request for counts gets only `statistics` by default."""
+        if relies_on and not spec.shares_noise:
+            raise bad_input(
+                "in this task, each hospital adds its own noise or none: rely on nobody", "no_shared_noise"
+            )
+        if unknown := set(relies_on or ()) - (self.read_policy().peers.keys() - {self.settings.name}):
+            message = (
+                f"{', '.join(sorted(unknown))}: you can rely only on other hospitals that `peers` in your "
+                "policy lists. Ask each for its entry, which `collegium hospital status` prints"
+            )
+            raise bad_input(message, "unknown_peer")
         inbox = InboxState.read(self.settings.state_folder)
         if not uses and inbox.may_be_template(digest := spec.digest):
             if (offer := inbox.offers.get(digest)) is None or offer.task is not None:
@@ -359,7 +373,7 @@ class Hospital:
                 message = "this task may have been a request for counts before, so name each use"
                 raise bad_input(message, "no_use")
             uses = ["statistics"]
-        return approval.plan_grant(spec, dataset, rounds, uses, days, outside_weights)
+        return approval.plan_grant(spec, dataset, rounds, uses, days, outside_weights, relies_on)
 
     def read_offered_plugin(self, digest: str) -> bytes:
         """Return the wheel with this digest, which the network has sent with an offer."""
@@ -459,6 +473,7 @@ class Hospital:
                     f"You accept the author's {accepted}. Crafted weights can copy records into an update."
                 )
                 warnings.append(Risk("outside_weights", message))
+            warnings += find_reliance_risks(grant)
             if spec.privacy is not None and policy.get_dataset(grant.dataset).privacy_waived:
                 message = (
                     f"Differential privacy is waived for {grant.dataset}. Your limits on ε do not apply, "
@@ -473,6 +488,7 @@ class Hospital:
         return OfferReview(
             **dict(summary),
             planned_rounds=planned_rounds,
+            noise_peers=sorted(policy.peers.keys() - {policy.site}) if spec.shares_noise else [],
             has_base_model=spec.base_model.source.kind != "none",
             description=description,
             warnings=warnings,

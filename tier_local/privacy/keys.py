@@ -41,6 +41,11 @@ class SignedKey(BaseModel):
     """The certificate's public key, in DER."""
     signature: Hex
 
+    @property
+    def fingerprint(self) -> str:
+        """The value by which a policy pins the key's owner."""
+        return hashlib.sha256(bytes.fromhex(self.identity)).hexdigest()
+
     def verify(self, signature: str, *fields: object) -> bool:
         """Return whether the key's owner signed these JSON values, the first of which is its name."""
         try:
@@ -119,8 +124,12 @@ class SessionKey:
             signature=identity.sign("key", context, public_key, records),
         )
 
-    def require_peers(self, keys: Mapping[str, SignedKey], peers: Mapping[str, str], rule: Rule) -> None:
+    def require_peers(
+        self, keys: Mapping[str, SignedKey], peers: Mapping[str, str] | None, rule: Rule
+    ) -> None:
         """Check the keys that the server relayed against the pinned fingerprints in `peers`.
+
+        None accepts anybody's key, for a result that would be safe without a mask.
 
         Raises:
             PolicyRefusalError: Under `rule`, if this key is missing, or one is not a peer's for this work.
@@ -128,7 +137,7 @@ class SessionKey:
         if keys.get(self.site) != self.signed:
             raise PolicyRefusalError(rule, "the relayed keys do not include this site's")
         for site, key in keys.items():
-            if hashlib.sha256(bytes.fromhex(key.identity)).hexdigest() != peers.get(site):
+            if peers is not None and key.fingerprint != peers.get(site):
                 raise PolicyRefusalError(rule, f"the certificate of {site} is not among the policy's peers")
             if not key.verify(key.signature, site, "key", self._context, key.public_key, key.records):
                 raise PolicyRefusalError(

@@ -45,14 +45,14 @@ class MaskingSession:
         self._transcript = self._self_seed = b""
 
     def join(
-        self, keys: Mapping[str, SignedKey], label: str, peers: Mapping[str, str], min_sites: int
+        self, keys: Mapping[str, SignedKey], label: str, peers: Mapping[str, str] | None, min_sites: int
     ) -> str:
         """Start a sum, abandoning any earlier one, and return the site's signature on its cohort.
 
         Args:
             keys: The cohort's keys, as the server relayed them.
-            label: Must determine the values to be masked, so that no mask ever hides two different ones.
-            peers: The pinned fingerprints.
+            label: Names the sum. No two uploads that are unmasked may have the same one.
+            peers: The pinned fingerprints, as in `SessionKey.require_peers`.
             min_sites: The smallest cohort.
 
         Raises:

@@ -23,6 +23,8 @@ _BETA_1, _BETA_2, _CLIP_EPSILON = 0.9, 0.999, 1e-6
 class ServerAdamW:
     """AdamW (arXiv:1711.05101) with gradient clipping, on the weighted mean of the sites' gradients.
 
+    A noisy sum is treated as at a site in DP-SGD: it is not clipped again, and gets no momentum.
+
     Args:
         spec: The task, which sets the tensors and the optimizer's settings.
         moments_file: An empty temporary file for the optimizer state, which takes 8 bytes per adapter value.
@@ -32,6 +34,7 @@ class ServerAdamW:
         self._manifest, self._training = spec.manifest, spec.training
         self._file = moments_file
         self._steps = 0
+        self._beta_1, self._clips = (0.0, False) if spec.has_noisy_updates else (_BETA_1, True)
 
     def step(
         self, adapter: Tensors, gradients: Sequence[Tensors], weights: Sequence[int], learning_rate: float
@@ -50,9 +53,9 @@ class ServerAdamW:
             OSError: The disk is full.
         """
         norm = math.sqrt(math.fsum(np.square(mean).sum() for mean in _iter_mean(gradients, weights)))
-        clip = min(1.0, self._training.max_grad_norm / (norm + _CLIP_EPSILON))
+        clip = min(1.0, self._training.max_grad_norm / (norm + _CLIP_EPSILON)) if self._clips else 1.0
         self._steps += 1
-        step_size = learning_rate / (1 - _BETA_1**self._steps)
+        step_size = learning_rate / (1 - self._beta_1**self._steps)
         correction = math.sqrt(1 - _BETA_2**self._steps)
         decay = 1 - learning_rate * self._training.weight_decay
         yield self._manifest.file_header()
@@ -64,10 +67,12 @@ class ServerAdamW:
 
     def _update_moments(self, gradient: NDArray[np.float32]) -> NDArray[np.float32]:
         """Update the two moments of the file's next slice, and return them, stacked."""
-        moments = np.stack([(1 - _BETA_1) * gradient, (1 - _BETA_2) * np.square(gradient)], dtype=np.float32)
+        moments = np.stack(
+            [(1 - self._beta_1) * gradient, (1 - _BETA_2) * np.square(gradient)], dtype=np.float32
+        )
         if self._steps > 1:
             first, second = np.frombuffer(self._file.read(moments.nbytes), np.float32).reshape(moments.shape)
-            moments[0] += _BETA_1 * first
+            moments[0] += self._beta_1 * first
             moments[1] += _BETA_2 * second
             self._file.seek(-moments.nbytes, os.SEEK_CUR)
         self._file.write(moments.data)

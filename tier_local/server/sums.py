@@ -67,7 +67,7 @@ def select_summation(job: Job, sites: Participants, folder: Path) -> Summation:
     Raises:
         InvalidInputError: The task uses secure aggregation, and this job cannot.
     """
-    if not job.spec.training.secure_aggregation:
+    if not job.spec.masks(job.kind):
         return PlainSum(job, sites)
     if conflict := find_conflict(
         job.spec.features | {Feature.FEW_SITES: len(sites.active) < MIN_MASKING_SITES}
@@ -104,12 +104,17 @@ class MaskedSum:
     sites: Participants
     folder: Path
 
+    @property
+    def _min_sites(self) -> int:
+        # A noisy sum is safe with any number.
+        return MIN_MASKING_SITES if self.job.spec.training.secure_aggregation else 1
+
     def collect_updates(self, request: Train, start: Tensors) -> WeightedTerms:
-        """Return the mean of the adapters or gradients, which the sites weight themselves."""
+        """Return the weighted mean of the adapters or gradients; with shared noise, their sum."""
         keys, spec, mean = self._request_work(request, {PARENT: start}, {}), self.job.spec, start
         for index, part in enumerate(masked_sums.list_parts(spec)):
             # A later part builds on the earlier one's result, so it needs the same sites.
-            min_sites = len(self.sites.active) if index else MIN_MASKING_SITES
+            min_sites = len(self.sites.active) if index else self._min_sites
             total = self._sum(request, keys, part, {PARENT: mean} if index else {}, min_sites)
             slices = masked_sums.apply_update_sum(spec, part, mean, total)
             mean = spec.manifest.decode(mmap_chunks(spec.manifest.encode_slices(slices), self.folder))
@@ -122,7 +127,7 @@ class MaskedSum:
     ) -> list[VoteSums]:
         """Return the network's loss sums, which the sites weight themselves."""
         keys = self._request_work(request, adapters, proposals)
-        total = self._sum(request, keys, "vote", {}, MIN_MASKING_SITES)
+        total = self._sum(request, keys, "vote", {}, self._min_sites)
         sums = masked_sums.read_vote_sums(self.job.spec, self.job.evaluated_adapters, total)
         records = [keys[site].records for site in self.sites.active]
         return [{name: restore_record_count(each, records) for name, each in sums.items()}]
@@ -135,11 +140,11 @@ class MaskedSum:
         delivery = OutgoingRequest(
             request, read, sites.active, adapters, proposals, time_share=_WORK_TIME_SHARE
         )
-        replies = sites.ask(delivery, min_sites=MIN_MASKING_SITES)
+        replies = sites.ask(delivery, min_sites=self._min_sites)
         earlier = {site: each.earlier_cohort for site, each in replies.items()}
         for cohort in earlier.values():
             if all(earlier.get(site) in ((), cohort) for site in cohort):
-                sites.restrict_to(cohort, min_sites=MIN_MASKING_SITES)
+                sites.restrict_to(cohort, min_sites=self._min_sites)
         return {site: each.key for site, each in replies.items()}
 
     def _sum(

@@ -171,7 +171,7 @@ class _Handlers:
         if is_swarm:
             swarm = self._join_swarm(request, adapters)
             return results.EncryptedUpdate(update, swarm.encrypt_update(update.adapter, update.records))
-        return self._hold(update, adapters) if training.secure_aggregation else update
+        return self._hold(update, adapters) if permit.spec.masks_updates else update
 
     def _select_encoder(self, request: Train, version: str) -> DeltaEncoder:
         """Return the round's encoder, or a new one if its residual could stem from a withdrawn record.
@@ -214,7 +214,7 @@ class _Handlers:
                 for name, alias in adapters.aliases.items()
             }
         )
-        return self._hold(vote, adapters) if permit.spec.training.secure_aggregation else vote
+        return self._hold(vote, adapters) if permit.spec.masks("evaluate") else vote
 
     def _count(self) -> results.Counts:
         kind = load_task_kind(self.permit.site, self.permit.spec)

@@ -250,10 +250,13 @@ class Permit(TaskPermit):
         if is_used or not isinstance(self.request, Train | Evaluate | Statistics | Validate):
             raise PolicyRefusalError(Rule.DATASETS, "the permit does not cover opening the records")
         select = partial(self.mechanism.select, partial(self._store.read, kind, cache, self.check))
-        saved = None
-        if isinstance(self.request, Train) and self.spec.training.gradient_averaging:
+        saved, trains = None, isinstance(self.request, Train)
+        if self.spec.shares_noise:
+            # Every step is charged, and none is replayed: its peers' noise would differ the second time.
+            selection = select(self._begin_and_charge)
+        elif trains and self.spec.training.gradient_averaging:
             selection = self._select_once_per_round(partial(select, self._begin), cache)
-        elif isinstance(self.request, Train) and start is not None:
+        elif trains and start is not None:
             selection, saved = self._resume(select, start)
         else:
             selection = select(self._begin_and_charge)
@@ -467,6 +470,9 @@ class Permit(TaskPermit):
         return next((each.cohort for each in self._list_sums(log) if each.parent_digest == start), ())
 
     def _list_sums(self, log: EgressLog) -> list[UnmaskingEvent]:
+        """Return the earlier sums that bind later ones. Without secure aggregation, noise protects each."""
+        if not self.spec.training.secure_aggregation:
+            return []
         sums, wanted = select_events(log.rows, UnmaskingEvent), (self.spec.digest, self._scope.use)
         return [each for each in sums if (each.task_digest, each.use) == wanted]
 
@@ -561,7 +567,7 @@ def _require_budgets(scope: RequestScope, policy: Policy, workload: Workload) ->
     """Refuse now what could not be finished, or the earlier inner rounds would be spent in vain."""
     training, mechanism, trains = scope.spec.training, create_mechanism(scope), scope.use == "train"
     replies = training.max_inner_rounds - scope.request.inner_round.number + 1 if trains else 1
-    if training.secure_aggregation and mechanism.defers_masked_results and scope.use in JOB_KIND_LABELS:
+    if scope.spec.masks(scope.use) and mechanism.defers_masked_results:
         # The masking key and the result are logged separately.
         replies *= 2
     with scope.lock_log() as (log, now_unix_s):
@@ -582,7 +588,7 @@ def _get_result_type(request: Request, spec: TaskSpec) -> type[results.SiteResul
     match request:
         case Precheck() | DryRun():
             return results.Acceptance
-        case Train() | Evaluate() if spec.training.secure_aggregation:
+        case Train() | Evaluate() if spec.masks(request.job.kind):
             return results.MaskingKey
         case Train():
             return results.EncryptedUpdate if spec.training.workflow == "swarm" else results.Update

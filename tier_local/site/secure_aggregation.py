@@ -4,10 +4,15 @@
 2. The server relays the keys. The site uploads its masked values, and signs the cohort.
 3. The server relays the signatures. The site logs the cohort, and reveals the seed of its self mask.
 
+With shared noise, a site adds its noise in step 2, when it knows the cohort of n sites. It adds 1/n of the
+variance if it relies on all the others, and otherwise all of it. Nobody adds less than 1/n, so every sum has
+the whole noise. After a drop-out, the remaining sites draw larger shares.
+
 `permit` decides whether a step may be taken, and `privacy.masking` has the cryptography.
 """
 
 import json
+import math
 from collections.abc import Iterable, Iterator, Sequence
 
 import numpy as np
@@ -23,6 +28,7 @@ from tier_local.common.errors import PolicyRefusalError
 from tier_local.common.rules import Rule
 from tier_local.messages import Mask, Request, Unmask
 from tier_local.privacy.masking import MaskingSession, dither
+from tier_local.privacy.noise import sample_gaussian
 from tier_local.site.adapters import SiteAdapters
 from tier_local.site.policy.schema import Policy
 from tier_local.site.results import MaskedValues, MaskingKey, MaskSeed, SiteVote, Update
@@ -77,6 +83,9 @@ class PendingResult:
         if request.part == "lora_A":
             fitted = fetch_adapter(files, spec.manifest, request.adapters[PARENT], self._site.work_folder)
             label += digest_chunks(spec.manifest.iter_chunks(fitted))
+        if spec.shares_noise and isinstance(result, Update):
+            self._counts = counts
+            return self._mask_with_noise(request, policy, result)
         signature = self._session.join(request.keys, label, policy.peers, _get_min_sites(policy))
         self._counts, position = counts, sorted(request.keys).index(self._site.site)
         if isinstance(result, SiteVote):
@@ -99,6 +108,25 @@ class PendingResult:
         seed = self._session.reveal(request.signatures)
         del self._remaining_parts[:1]
         return MaskSeed(seed, self._session.cohort, self._counts)
+
+    def _mask_with_noise(self, request: Mask, policy: Policy, gradient: Update) -> MaskedValues:
+        spec, keys = self._spec, request.keys
+        assert spec.privacy is not None
+        others = sorted(keys.keys() - {self._site.site, *policy.grants[spec.digest].relies_on})
+        if spec.training.secure_aggregation:
+            signature = self._session.join(keys, request.part, policy.peers, _get_min_sites(policy))
+        else:
+            # The site's own key needs no pin. With all of the noise, neither do the others.
+            pins = None if others else policy.peers | {self._site.site: self.key.key.fingerprint}
+            signature = self._session.join(keys, request.part, pins, min_sites=1)
+        if others and request.inner_round.number == 1:
+            self._site.log_locally(
+                f"adding all of the noise: the approval does not rely on {', '.join(others)}"
+            )
+        std = spec.privacy.noise_multiplier / math.sqrt(1 if others else len(keys))
+        terms = masked_sums.iter_update_terms(spec, request.part, gradient.adapter, self._start, self._start)
+        noisy = (each + sample_gaussian(each.size, std) for each in terms)
+        return MaskedValues(self._session.mask(noisy, masked_sums.NOISY_RESOLUTION), signature)
 
 
 def require_pinned_peers(site: SiteFile, policy: Policy, members: Sequence[str]) -> None:

@@ -75,11 +75,11 @@ def find_opt_ins(spec: TaskSpec, sites: Sequence[str], destination: str = "conso
     if conflict := find_conflict(spec.features | {Feature.FEW_SITES: len(sites) < MIN_MASKING_SITES}):
         raise InvalidInputError(str(conflict))
     training, fields = spec.training, dict[str, object]()
-    if training.gradient_averaging:
+    if training.gradient_averaging and not spec.shares_noise:
         fields["share_gradients"] = True
     if training.workflow != "fedavg":
         fields["workflows"] = [training.workflow]
-    if training.workflow == "swarm" or training.secure_aggregation:
+    if training.workflow == "swarm" or spec.masks_updates:
         fields["peers"] = {name: Identity.for_simulation(name).fingerprint for name in sites}
     if training.secure_aggregation:
         fields["secure_aggregation"] = {"min_sites": MIN_MASKING_SITES}
@@ -91,13 +91,16 @@ def find_opt_ins(spec: TaskSpec, sites: Sequence[str], destination: str = "conso
 def approve_simulated_task(policy_file: Path, spec: TaskSpec, options: ApprovalOptions) -> None:
     """Approve a task with its plugin and base model, and declare or waive whatever its privacy needs.
 
-    The site recomputes the initial adapter before its first job, unless `options` accept it.
+    The site recomputes the initial adapter before its first job, unless `options` accept it. For
+    shared noise, it relies on all of its policy's peers.
     """
     weights = [] if isinstance(spec.base_model.source, NoSource) else ["base-model"]
     if options.accepts_initial_adapter:
         weights.append("initial-adapter")
     rounds = max(count_planned_rounds(spec), options.min_rounds)
-    grant = plan_grant(spec, ROOT_DATASET, rounds, options.uses, outside_weights=weights)
+    policy = read_policy(policy_file)
+    peers = sorted(policy.peers.keys() - {policy.site}) if spec.shares_noise else []
+    grant = plan_grant(spec, ROOT_DATASET, rounds, options.uses, outside_weights=weights, relies_on=peers)
     approve_task(policy_file, spec.digest, grant)
     if spec.plugin is not None:
         set_plugin_approval(policy_file, spec.plugin, is_approved=True)

@@ -90,19 +90,27 @@ class Trainer:
         return update
 
     def _compute_gradient(self, cache: SiteCache) -> Update:
-        """Compute the gradient of the round's next batch. The cache keeps the remaining batches."""
-        assert self._model.learner is not None
-        folder, inner = self._site.data_folder, self._request.inner_round
-        if folder not in cache.batches or cache.batches[folder][0] is not self._dataset:
-            cache.batches[folder] = self._dataset, islice(self._iter_batches(), inner.number - 1, None)
-        gradient = self._model.learner.compute_gradient(
-            self._start,
-            self._dataset.examples,
-            next(cache.batches[folder][1]),
-            lambda *_: self._permit.check(),
-        )
-        self._progress(inner.number, inner.total)
+        """Compute the gradient of the round's next step. A private one gets its noise when it is masked."""
+        learner, dataset, mechanism = self._model.learner, self._dataset, self._permit.mechanism
+        assert learner is not None
+
+        def check(*_: int) -> None:
+            self._permit.check()
+
+        if (patients := mechanism.group(dataset)) is None:
+            gradient = learner.compute_gradient(self._start, dataset.examples, self._next_batch(cache), check)
+        else:
+            gradient = learner.sum_clipped_gradients(
+                self._start, mechanism.add_offsets(dataset), patients, check
+            )
+        self._progress(self._request.inner_round.number, self._request.inner_round.total)
         return self._finish(gradient.tensors, gradient)
+
+    def _next_batch(self, cache: SiteCache) -> Sequence[int]:
+        folder, step = self._site.data_folder, self._request.inner_round.number - 1
+        if folder not in cache.batches or cache.batches[folder][0] is not self._dataset:
+            cache.batches[folder] = self._dataset, islice(self._iter_batches(), step, None)
+        return next(cache.batches[folder][1])
 
     def _iter_batches(self) -> Iterator[Sequence[int]]:
         from tier_local.learning.training.learner import infinite_batches

@@ -1001,6 +1001,7 @@ draft-epochs = Epochen pro Runde
 epochs-value = { $n }; die Schritte sind eine Obergrenze
 draft-inner_rounds = Innere Runden
 draft-gradient_averaging = Gradientenmittelung
+shared-noise-value = Der Server eines Verbunds sieht nur die verrauschte Summe jedes Schritts. Kliniken, die sich aufeinander verlassen, teilen sich dieses Rauschen.
 gradient-averaging-value = Die Kliniken senden den Gradienten jedes Batches an den Server ihres Verbunds, was Datensätze offenlegen kann. Die Richtlinie jeder Klinik muss dies erlauben.
 draft-rounds = Runden
 draft-early_stopping_rounds = Early Stopping nach

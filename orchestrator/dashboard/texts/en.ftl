@@ -1004,6 +1004,7 @@ draft-epochs = Epochs per round
 epochs-value = { $n }; the steps are an upper limit
 draft-inner_rounds = Inner rounds
 draft-gradient_averaging = Gradient averaging
+shared-noise-value = A network's server sees only the noisy sum of each step. Hospitals that rely on each other share that noise.
 gradient-averaging-value = Hospitals send the gradient of every batch to their network's server, which can reveal records. Each hospital's policy must allow this.
 draft-rounds = Rounds
 draft-early_stopping_rounds = Early stopping after

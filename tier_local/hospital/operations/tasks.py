@@ -24,6 +24,7 @@ from contracts.protocol.terms import MAX_ROUNDS
 from contracts.task import TaskSpec
 from contracts.task.plugin import MAX_PLUGIN_BYTES
 from tier_local.common.files import mmap_file
+from tier_local.common.network import SiteName
 from tier_local.hospital.hospital import Hospital, OfferReview, PluginSummary
 from tier_local.hospital.operations import datasets, models
 from tier_local.hospital.operations.inputs import SpecFile, TaskDigest, pin_task
@@ -65,12 +66,20 @@ class GrantChoices:
         list[OutsideWeights] | None,
         InUrl("base-model or initial-adapter: trust these weights of the author. Repeatable."),
     ] = None
+    rely_on: Annotated[
+        list[SiteName] | None,
+        InUrl(
+            "A hospital among the policy's peers that you trust to add its share of the noise. Repeatable."
+        ),
+    ] = None
 
     def plan(self, hospital: Hospital, spec: TaskSpec) -> Grant:
         """Return the grant, with the defaults for this task."""
         if self.dataset is None:
             raise bad_input("`dataset` is missing: name the data set that the task gets", "no_dataset")
-        return hospital.plan_grant(spec, self.dataset, self.rounds, self.use, self.days, self.accept_weights)
+        return hospital.plan_grant(
+            spec, self.dataset, self.rounds, self.use, self.days, self.accept_weights, self.rely_on
+        )
 
 
 def _format_tasks(result: ListPage[HospitalTask]) -> str:

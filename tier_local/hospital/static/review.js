@@ -8,7 +8,7 @@ const SECTIONS = {
   "What it reads": /^(Reads|Learns|Column \d+|Subgroups|Positive label|Prompt|System text|Records|Trainer reads|Plugin)$/,
   "What leaves the hospital, and who receives it": /^(Sends|Statistics|Validation|Recipients|Masking|Privacy)$/,
 };
-const TERMS = /^(Data set|Uses|Rounds|Days needed|Expires)$/;
+const TERMS = /^(Data set|Uses|Rounds|Noise|Days needed|Expires)$/;
 const USES = [
   ["train", "Training", "Sends model updates."],
   ["evaluate", "Voting", "Sends the losses of proposed models."],
@@ -87,6 +87,8 @@ function buildDecision(task, datasets, refresh) {
     el("fieldset.field", el("legend", "Weights that you trust"),
       task.has_base_model && accept("base-model", "The base model", "Needed to run it. Only if you trust its publisher."),
       accept("initial-adapter", "The author's initial adapter", "Only if your site cannot recompute it.")),
+    task.noise_peers.length > 0 && el("fieldset.field", el("legend", "Hospitals that you rely on"),
+      task.noise_peers.map((name) => choice("rely_on", name, grant?.relies_on?.includes(name), name, "It adds a share of your patients' noise."))),
     el("div.actions.field",
       el("button.btn.btn-primary", "Review the approval"),
       task.state !== "refused" && el("button.btn.bad", { type: "button", onclick: refuse }, "Refuse")));

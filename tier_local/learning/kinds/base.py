@@ -356,8 +356,8 @@ class TaskKind(ModelLoader[ExampleT], RecordEncoder[ExampleT]):
         """Return a record that teaches a secret completion. Only kinds with `learns_free_text` can."""
         raise InvalidInputError(f"a {self.data.kind} model learns no free text")
 
-    def initialize_from_texts(self, draft: TaskSpec, adapter: Tensors, public_texts: Path) -> Tensors:
-        """Fit an initial adapter's LoRA A matrices to a file of public texts. Raises `InvalidInputError`."""
+    def initialize_from_texts(self, draft: TaskSpec, adapter: Tensors, public_texts: Path | None) -> Tensors:
+        """Fit LoRA's A matrices to a file of public texts, or to random ones. Raises `InvalidInputError`."""
         raise InvalidInputError("public texts can initialize only LoRA on a causal language model")
 
     def list_scores(self) -> Mapping[str, float]:

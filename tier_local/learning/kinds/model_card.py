@@ -117,7 +117,11 @@ def _render_summary(spec: TaskSpec, options: ExportOptions, facts: Mapping[str, 
         rows["differential privacy"] = (
             f"at most ε = {privacy.epsilon:g}, δ = {privacy.delta:g} per {privacy.unit}"
         )
-    if spec.training.gradient_averaging:
+    if spec.shares_noise:
+        rows["noise"] = (
+            "hospitals that relied on each other shared it, and their ε assumes that all were honest"
+        )
+    elif spec.training.gradient_averaging:
         rows["gradient averaging"] = "each network's server saw the gradient of every batch"
     table = "\n".join(f"| {name} | {sanitize_line(value)} |" for name, value in rows.items())
     duration = "" if rounds is None else f" in {rounds} round{'' if rounds == 1 else 's'}"

@@ -106,8 +106,8 @@ def draft(
         subgroups: The columns by which a validation divides the patients, each with its cut points, its
             categories, or None for those of the sample: `{"age": [65, 80], "sex": None}`.
         one_row_per_person: States that no person has two rows, for data without a patient column.
-        private: Whether to train with differential privacy. Default: yes, unless there is a pretrained
-            `model`. Without it, each hospital has to waive differential privacy for its data set.
+        private: Whether to train with differential privacy. Default: yes, unless there is both a `model`
+            and a `kind`. Without it, each hospital has to waive differential privacy for its data set.
         epsilon: Its ε, per patient; per record without a patient column. Implies `private`. Default: 8.
         delta: Its δ. Default: 1e-5.
         secure_aggregation: Show each network's server only sums.
@@ -115,8 +115,9 @@ def draft(
             learns little from a network with unusual patients.
         blocks: Adapt only this many top blocks of a causal language model, which is much faster, but learns
             less. The learning rate rises to make up for that, except for free text. Default: all.
-        freeze_a: Train only LoRA's B, in the last linear layer, which suits differential privacy.
+        freeze_a: Train only LoRA's B, in the last linear layer. A private task does, unless it has `blocks`.
         public_texts: Texts (.txt) or records (.jsonl) to fit LoRA's A to. Never use patients' data.
+            A frozen A is otherwise fitted to random texts.
         start_from: A PEFT folder or a run to continue from. It supplies the adapter's settings, and by
             default the `model`. Every network gets its weights, and each hospital has to accept them.
         flockit: FLockit's `conf.yaml`, which supplies the adapter's and the training settings, and by default
@@ -162,15 +163,25 @@ def draft(
             if entries:
                 raise InvalidInputError("--start-from supplies the dictionary, so omit --dictionary")
             entries, groups = layout.get("dictionary", {}), _get_subgroups(start) | groups
-    epsilon = _choose_epsilon(private, epsilon, delta, is_from_scratch=not model)
+    epsilon = _choose_epsilon(private, epsilon, delta, by_default=not (model and kind))
+    if epsilon and model and not (kind or blocks or config):
+        # Noise would drown the gradients of a larger adapter.
+        freeze_a |= start is None or (isinstance(start.settings, Lora) and start.settings.freeze_a)
+    if epsilon and model and not freeze_a:
+        warn(
+            "warning: noise can drown the gradients of an adapter whose A is not frozen. Check it with "
+            f"`collegium simulate`, and if it learns too little, {_OPT_OUT}"
+        )
     if trainer != BUILTIN_TRAINER and plugin is None:
         raise InvalidInputError(f"the trainer {trainer} is not built in; pass --plugin")
     if script and (plugin or flockit):
         raise InvalidInputError(
             "--script supplies the plugin and the adapter, so omit --plugin and --flockit"
         )
-    if script and epsilon:
-        raise InvalidInputError(f"a script trains without differential privacy; {_OPT_OUT}")
+    if (script or trainer != BUILTIN_TRAINER) and epsilon:
+        raise InvalidInputError(
+            f"a script or a plugin's trainer trains without differential privacy; {_OPT_OUT}"
+        )
     with as_invalid_input(ValueError):
         trainer_args = shlex.split(script_args) if isinstance(script_args, str) else list(script_args)
     if "site" in roles:
@@ -257,12 +268,12 @@ def draft(
 
 
 def _choose_epsilon(
-    private: bool | None, epsilon: float | None, delta: float | None, *, is_from_scratch: bool
+    private: bool | None, epsilon: float | None, delta: float | None, *, by_default: bool
 ) -> float | None:
     """Return the task's ε; None if it has no differential privacy."""
     if private is False and (epsilon, delta) != (None, None):
         raise InvalidInputError("--no-private conflicts with --epsilon and --delta; omit one or the other")
-    if epsilon is None and (is_from_scratch if private is None else private):
+    if epsilon is None and (by_default if private is None else private):
         return DEFAULT_EPSILON
     if epsilon is None and delta is not None:
         raise InvalidInputError("--delta needs --private or --epsilon")
@@ -403,8 +414,9 @@ def _describe_bytes(spec: TaskSpec) -> str:
         f"{decimal(count * count * proposal_bytes)} at the hub"
         for count in (4, MAX_PROPOSERS)
     ]
+    key = "steps" if spec.training.gradient_averaging else "inner_rounds"
     heading = (
-        f"model data per round, with inner_rounds = {spec.training.inner_rounds} "
+        f"model data per round, with {key} = {spec.training.max_inner_rounds} "
         f"(flat FedAvg would move {decimal(2 * spec.manifest.file_bytes)} at each hospital):"
     )
     return "\n".join([heading, *lines])

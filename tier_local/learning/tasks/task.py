@@ -22,6 +22,7 @@ from contracts.errors import ProtocolError
 from contracts.protocol.terms import Terms
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.base_model import BaseModelSpec
+from contracts.task.compatibility import Feature
 from contracts.task.data import is_builtin_kind
 from contracts.task.defaults import DraftSettings, get_setting, merge_settings
 from contracts.task.draft import COMPUTED_KEYS, Draft
@@ -130,7 +131,7 @@ class Task:
     @property
     def has_outside_start(self) -> bool:
         """Whether the initial adapter comes from texts or another adapter, so no site can recompute it."""
-        return bool(self._published_files)
+        return bool(self._published_files) or self._fits_a
 
     @property
     def columns(self) -> dict[str, str]:
@@ -209,7 +210,7 @@ class Task:
         return start
 
     def build(self, folder: str | Path) -> BuiltTask:
-        """Create the initial adapter on the CPU, and write it into a folder with the spec and the terms."""
+        """Create the initial adapter, and write it into a folder with the spec and the terms."""
         folder, draft = Path(folder), self.spec
         terms = self.terms.model_dump_json(indent=2, exclude={"spec_digest", "initial_adapter_digest"})
         if draft.privacy is not None and (problem := find_epsilon_violation(draft.privacy)):
@@ -225,8 +226,10 @@ class Task:
         make_output_folder(folder)
         tensors = kind.create_initial_adapter(draft)
         with as_invalid_input(ProtocolError, UnsafePathError):
-            if texts := self._draft.public_texts:
-                tensors = kind.initialize_from_texts(draft, tensors, Path(texts))
+            if self._fits_a:
+                texts = self._draft.public_texts
+                logger.info("fitting LoRA's A to %s", texts or "random texts")
+                tensors = kind.initialize_from_texts(draft, tensors, Path(texts) if texts else None)
             if start := self.read_start():
                 tensors = start.convert(draft.adapter, tensors)
             manifest = Manifest.from_tensors(tensors)
@@ -249,6 +252,13 @@ class Task:
         """
         with tempfile.TemporaryDirectory() as scratch:
             return self.build(out or scratch).submit(hub)
+
+    @property
+    def _fits_a(self) -> bool:
+        """Whether LoRA's A is fitted to texts. One that is drawn at random and stays frozen learns little."""
+        spec = self._spec_without_noise
+        is_frozen = spec.features[Feature.FREEZE_A] and spec.data.tags.generates_text
+        return bool(self._draft.public_texts) or (is_frozen and not self._draft.start_from)
 
     @property
     def _published_files(self) -> dict[str, tuple[str, str | None]]:

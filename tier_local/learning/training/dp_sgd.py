@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from functools import partial
 from itertools import zip_longest
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 import torch
@@ -28,6 +28,23 @@ from tier_local.privacy.noise import sample_gaussian, sample_index
 
 _MAX_PER_EXAMPLE_BYTES = 256 << 20
 _NOISE_BLOCK_SIZE = 1 << 16
+
+
+class _Gradients(NamedTuple):
+    """Some patients' gradients for each trainable parameter, `(B, ...)`, and their losses per example."""
+
+    tensors: list[Tensor]
+    losses_B: Tensor
+
+    @classmethod
+    def join(cls, parts: Sequence["_Gradients"]) -> "_Gradients":
+        if len(parts) == 1:
+            return parts[0]
+        tensors = [torch.cat(each) for each in zip(*(part.tensors for part in parts), strict=True)]
+        return cls(tensors, torch.cat([part.losses_B for part in parts]))
+
+    def select(self, rows: list[int]) -> "_Gradients":
+        return _Gradients([each[rows] for each in self.tensors], self.losses_B[rows])
 
 
 def sum_clipped_gradients(
@@ -70,19 +87,20 @@ def sum_clipped_gradients(
         else:
             examples = [example for (example,) in group]
             compute = partial(_compute_in_shared_passes, model, examples, before_pass)
-        if (gradients := boundary.attempt("a gradient", compute)) is None:
+        if (result := boundary.attempt("a gradient", compute)) is None:
             if len(group) == 1:
                 dropped += 1
             else:
                 # One patient's error must not silence those who shared the pass.
                 groups.extend([patient] for patient in group)
             continue
+        gradients, losses_B = result
         # Row by row, because a float32 norm over millions of values comes out too small.
         row_norms = [torch.linalg.vector_norm(each, dim=-1).reshape(len(group), -1) for each in gradients]
         norms_B = torch.cat(row_norms, dim=1).square().sum(dim=1).sqrt()
         if diverged := int((~norms_B.isfinite()).sum()):
             gradients = [each.nan_to_num_(0, 0, 0) for each in gradients]
-        factors_B = _compute_factors(model, gradients, norms_B, clip_norm)
+        factors_B = _compute_factors(model, _Gradients(gradients, losses_B), norms_B, clip_norm)
         for total, gradient in zip(totals, gradients, strict=True):
             total.add_(torch.tensordot(factors_B, gradient, dims=1))
         dropped += diverged
@@ -102,13 +120,23 @@ def add_noise(parameters: Sequence[Tensor], std: float) -> None:
 
 
 def _compute_factors(
-    model: TaskModel[Any], gradients: Sequence[Tensor], norms_B: Tensor, clip_norm: float
+    model: TaskModel[Any], gradients: _Gradients, norms_B: Tensor, clip_norm: float
 ) -> Tensor:
     """Return the factor that gives each patient's gradient a norm of at most `clip_norm`."""
-    if model.calibrated_bias is None:
+    if model.calibrated_bias is not None:
+        errors_B = _read_errors(model, gradients.tensors, norms_B)
+    elif model.is_calibrated_by_loss:
+        # The probability of all other labels. With two labels, that is the same error.
+        errors_B = -torch.expm1(-gradients.losses_B.to(norms_B))
+    else:
         return (clip_norm / norms_B).clamp(max=1).nan_to_num(0)
-    # The bias's gradient is the error, probabilities - label, whose norm is at most √2. The whole norm is
-    # proportional to it, so the factor does not depend on the label, and rare labels keep their weight.
+    # The norm is proportional to the error, so the factor does not depend on the label, and rare labels keep
+    # their weight. Its own limit matters only if the norm underflows.
+    return clip_norm * (errors_B.clamp(0, 1) / norms_B).clamp(max=1).nan_to_num(0)
+
+
+def _read_errors(model: TaskModel[Any], gradients: Sequence[Tensor], norms_B: Tensor) -> Tensor:
+    """Return ‖probabilities - label‖ / √2, from the gradient of the logits' bias."""
     pairs = list(zip(model.adapter.list_trainable(), gradients, strict=True))
     errors_BS = next(gradient for parameter, gradient in pairs if parameter is model.calibrated_bias)
     errors_B: Tensor = torch.linalg.vector_norm(errors_BS, dim=1) / math.sqrt(2)
@@ -116,8 +144,7 @@ def _compute_factors(
         # Only the rest is proportional. With the whole norm, early events would outweigh late ones.
         rest = [each.flatten(1) for parameter, each in pairs if parameter is not model.baseline_hazards]
         errors_B = errors_B / torch.linalg.vector_norm(torch.cat(rest, dim=1), dim=1) * norms_B
-    # The limit matters only if the norm underflows.
-    return clip_norm * (errors_B.clamp(max=1) / norms_B).clamp(max=1).nan_to_num(0)
+    return errors_B
 
 
 def _group_patients(
@@ -142,8 +169,8 @@ def _compute_alone(
     split: Callable[[AnyExample], Sequence[AnyExample]],
     micro_batch_size: int,
     before_pass: Callable[[], None],
-) -> list[Tensor]:
-    """Return one patient's gradient for each trainable parameter, `(1, ...)`."""
+) -> _Gradients:
+    """Return one patient's gradient."""
     examples = [window for each in whole_examples for window in split(each)]
     parameters, targets = model.adapter.list_trainable(), model.count_targets(examples)
     budget, lengths = model.budget.copy(), [each.length for each in examples]
@@ -158,27 +185,28 @@ def _compute_alone(
         return torch.cat(losses).cpu().numpy()
 
     # A new scaler, so that one patient's overflow does not change the precision for the next.
-    LossScaler(parameters, model.dtype).compute_gradients(backward)
-    return [(torch.zeros_like(each) if each.grad is None else each.grad)[None] for each in parameters]
+    losses = LossScaler(parameters, model.dtype).compute_gradients(backward)
+    tensors = [(torch.zeros_like(each) if each.grad is None else each.grad)[None] for each in parameters]
+    return _Gradients(tensors, torch.tensor([losses.mean() * targets / len(examples)]))
 
 
 def _compute_in_shared_passes(
     model: TaskModel[Any], examples: Sequence[AnyExample], before_pass: Callable[[], None]
-) -> list[Tensor]:
-    """Return the examples' gradients, `(B, ...)`, from as few passes as the token budget allows."""
+) -> _Gradients:
+    """Return the examples' gradients from as few passes as the token budget allows."""
 
-    def run_pass(rows: slice) -> list[Tensor]:
+    def run_pass(rows: slice) -> _Gradients:
         before_pass()
         return _compute_together(model, examples[rows])
 
     passes = [each for _, each in model.budget.copy().map(run_pass, [each.length for each in examples])]
-    return passes[0] if len(passes) == 1 else [torch.cat(parts) for parts in zip(*passes, strict=True)]
+    return _Gradients.join(passes)
 
 
 def _compute_in_random_rows(
     model: TaskModel[Any], examples: Sequence[AnyExample], rows: int, before_pass: Callable[[], None]
-) -> list[Tensor]:
-    """Return the examples' gradients in random order, `(B, ...)`, from passes of a fixed size.
+) -> _Gradients:
+    """Return the examples' gradients in random order, from passes of a fixed size.
 
     A matrix product rounds differently in each row and at each size, and a crafted parent can amplify that.
     So each example draws its own row, instead of taking the one that the others leave.
@@ -191,12 +219,12 @@ def _compute_in_random_rows(
         before_pass()
         gradients = _compute_together(model, [examples[0] if each is None else each for each in batch])
         used = [row for row, each in enumerate(batch) if each is not None]
-        passes.append([each[used] for each in gradients])
-    return [torch.cat(parts) for parts in zip(*passes, strict=True)]
+        passes.append(gradients.select(used))
+    return _Gradients.join(passes)
 
 
-def _compute_together(model: TaskModel[Any], examples: Sequence[AnyExample]) -> list[Tensor]:
-    """Return each example's gradient for each trainable parameter, `(B, ...)`, from one pass."""
+def _compute_together(model: TaskModel[Any], examples: Sequence[AnyExample]) -> _Gradients:
+    """Return each example's gradient from one pass."""
     from opacus.grad_sample import compute_linear_grad_sample
 
     gradients: dict[Tensor, Tensor] = {}
@@ -213,5 +241,7 @@ def _compute_together(model: TaskModel[Any], examples: Sequence[AnyExample]) -> 
         stack.enter_context(model.separate_rows())
         for layer in model.per_example_layers:
             stack.enter_context(layer.register_forward_hook(on_forward))
-        model.backward(examples, 1 / np.array([model.count_targets([each]) for each in examples]))
-    return [gradients[each] for each in model.adapter.list_trainable()]
+        targets_B = np.array([model.count_targets([each]) for each in examples])
+        losses_B = model.backward(examples, 1 / targets_B)
+    tensors = [gradients[each] for each in model.adapter.list_trainable()]
+    return _Gradients(tensors, losses_B * upload(targets_B, losses_B.device))

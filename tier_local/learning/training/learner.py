@@ -212,21 +212,27 @@ class Learner:
         loss_nats, tokens, dropped = self._backward(rows, partial(progress, 0, 1))
         if dropped == len(rows):
             self._expose_fault(rows, self._backward_unguarded)
-        self._adapter.module.eval()
-        gradient = {}
-        for name, parameter in self._adapter.parameters.items():
-            gradient[name] = to_numpy(
-                torch.zeros_like(parameter) if parameter.grad is None else parameter.grad
-            )
-            parameter.grad = None
         return TrainedAdapter(
-            tensors=gradient,
+            tensors=self._pop_gradient(),
             first_loss_nats=loss_nats,
             last_loss_nats=loss_nats,
             trained_tokens=tokens,
             records_per_loss=len(set(batch)),
             dropped_examples=dropped,
         )
+
+    def sum_clipped_gradients(
+        self, adapter: Tensors, examples: Sequence[AnyExample], patients: Patients, progress: ProgressCallback
+    ) -> TrainedAdapter:
+        """Sample the patients of one DP-SGD step, and sum their clipped gradients. The caller adds the noise.
+
+        The arguments and the result are those of `compute_gradient`, but no loss or count is reported.
+        `patients` has the indices of each patient's examples.
+        """
+        self._adapter.load(adapter)
+        rows = self._prepare(examples, range(len(examples)), self._spec.training.steps)
+        _, _, dropped = self._backward_privately(rows, patients, partial(progress, 0, 1), adds_noise=False)
+        return TrainedAdapter(self._pop_gradient(), 0.0, 0.0, 0, 0, dropped_examples=dropped)
 
     def evaluate(
         self,
@@ -446,6 +452,16 @@ class Learner:
             dropped_examples=dropped,
             optimizer=final,
         )
+
+    def _pop_gradient(self) -> dict[str, FloatArray]:
+        self._adapter.module.eval()
+        gradient = {}
+        for name, parameter in self._adapter.parameters.items():
+            gradient[name] = to_numpy(
+                torch.zeros_like(parameter) if parameter.grad is None else parameter.grad
+            )
+            parameter.grad = None
+        return gradient
 
     def _backward_privately(
         self,

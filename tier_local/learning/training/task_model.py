@@ -84,6 +84,7 @@ class TaskModel(ABC, Generic[ExampleT]):
         shared_pass_rows: Pad every such pass to this many rows, so that not even rounding depends on other
             patients. None for a model whose rows are too costly for that.
         calibrated_bias: The logits' bias, if the task sets `privacy.calibrated`.
+        is_calibrated_by_loss: Whether the task sets that, but the logits have no trained bias.
         baseline_hazards: The weights of a survival model whose gradient is no multiple of that bias's.
     """
 
@@ -93,6 +94,7 @@ class TaskModel(ABC, Generic[ExampleT]):
     per_example_layers: Sequence[torch.nn.Module] = ()
     shared_pass_rows: int | None = None
     calibrated_bias: torch.Tensor | None = None
+    is_calibrated_by_loss: bool = False
     baseline_hazards: torch.Tensor | None = None
 
     def separate_rows(self) -> AbstractContextManager[None]:

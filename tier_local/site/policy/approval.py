@@ -104,10 +104,11 @@ def plan_grant(
     uses: Sequence[str] | None = None,
     days: int | None = None,
     outside_weights: Sequence[str] | None = None,
+    relies_on: Sequence[str] | None = None,
 ) -> Grant:
     """Return the grant that `hospital approve` gives a task. An option that is None has its default."""
     rounds = count_planned_rounds(spec) if rounds is None else rounds
-    return build_grant(dataset, rounds, uses, days, outside_weights)
+    return build_grant(dataset, rounds, uses, days, outside_weights, relies_on)
 
 
 def build_grant(
@@ -116,6 +117,7 @@ def build_grant(
     uses: Sequence[str] | None = None,
     days: int | None = None,
     outside_weights: Sequence[str] | None = None,
+    relies_on: Sequence[str] | None = None,
 ) -> Grant:
     """Return a grant that expires this many days from now. Raises `InvalidInputError` for a bad value."""
     uses, days = uses or DEFAULT_USES, DEFAULT_DAYS if days is None else days
@@ -123,6 +125,7 @@ def build_grant(
         raise InvalidInputError(f"an approval lasts 1 to {MAX_DAYS} days, not {days}")
     fields = {"dataset": dataset, "uses": tuple(dict.fromkeys(uses)), "rounds": rounds}
     fields["outside_weights"] = tuple(sorted(set(outside_weights or ())))
+    fields["relies_on"] = tuple(sorted(set(relies_on or ())))
     try:
         return Grant.model_validate(fields | {"expires_unix_s": int(time.time()) + days * DAY_S})
     except ValidationError as error:

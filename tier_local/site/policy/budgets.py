@@ -15,7 +15,7 @@ from contracts.task.training import StepRange
 from tier_local.common.errors import PolicyRefusalError
 from tier_local.common.rules import Rule
 from tier_local.site.policy.egress import EgressEvent, EgressRow, TrainingEvent, select_events
-from tier_local.site.policy.schema import Policy
+from tier_local.site.policy.schema import ROUND_USES, Policy
 
 DAY_S = 86_400
 MAX_FREE_RETRIES = 3
@@ -104,10 +104,10 @@ def find_exceeded_daily_limit(
         records: The number of its training records. Default: enough for all of the task's `steps`.
     """
     training = spec.training
-    # Every job starts with a precheck. A private result under secure aggregation follows its masking key.
-    per_result = 2 if training.secure_aggregation and spec.privacy is not None else 1
-    replies = _REPLIES_OUTSIDE_ROUNDS + trainings * (1 + training.max_inner_rounds * per_result)
-    replies += votes * _count_vote_jobs(proposers) * (1 + per_result)
+    # Every job starts with a precheck. A private result that is masked follows its masking key.
+    per_update, per_vote = (2 if spec.masks(use) and spec.privacy is not None else 1 for use in ROUND_USES)
+    replies = _REPLIES_OUTSIDE_ROUNDS + trainings * (1 + training.max_inner_rounds * per_update)
+    replies += votes * _count_vote_jobs(proposers) * (1 + per_vote)
     steps = training.steps
     if records is not None:
         steps = training.select_steps(round_down_count(records, policy.min_group_records), 1).total

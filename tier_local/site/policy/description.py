@@ -40,7 +40,7 @@ def describe_policy(policy: Policy) -> Iterator[str]:
     yield f"records per reported count or sum: at least {policy.min_group_records}"
     yield f"replies that depend on records, in 24 hours: {_format_limit(policy.max_replies_per_day)}"
     yield from _describe_privacy(policy)
-    yield f"gradients of single batches: {'shared' if policy.share_gradients else 'not shared'}"
+    yield f"gradients of single batches without noise: {'shared' if policy.share_gradients else 'not shared'}"
     yield f"error messages: {'shared' if policy.share_error_messages else 'not shared'}"
     yield f"egress summary: {'shared with the hub' if policy.share_egress_summary else 'not shared'}"
     yield f"pause: all work is refused while a file {PAUSE_FILE} is next to the policy"
@@ -48,10 +48,14 @@ def describe_policy(policy: Policy) -> Iterator[str]:
 
 def summarize_grant(grant: Grant) -> str:
     """Describe a grant in one line."""
-    return (
-        f"{', '.join(grant.uses)} on {grant.dataset}, for {grant.rounds} round(s), "
-        f"until {format_unix_time(grant.expires_unix_s)}"
-    ) + "".join(f", accepting the author's {each.replace('-', ' ')}" for each in grant.outside_weights)
+    parts = [
+        f"{', '.join(grant.uses)} on {grant.dataset}, for {grant.rounds} round(s)",
+        f"until {format_unix_time(grant.expires_unix_s)}",
+        *(f"accepting the author's {each.replace('-', ' ')}" for each in grant.outside_weights),
+    ]
+    if grant.relies_on:
+        parts.append(f"sharing the noise with {' and '.join(grant.relies_on)}")
+    return ", ".join(parts)
 
 
 def summarize_protection(dataset: Dataset) -> str:

@@ -106,6 +106,8 @@ class Grant(_PolicyModel):
     expires_unix_s: Annotated[int, Field(ge=0, le=10**11)]
     outside_weights: Annotated[tuple[OutsideWeights, ...], Field(max_length=2)] = Field((), exclude_if=not_)
     """Those that the hospital has accepted; see `site.weights`."""
+    relies_on: Annotated[tuple[SiteName, ...], Field(max_length=100)] = Field((), exclude_if=not_)
+    """The `peers` that the hospital trusts to add their shares of a step's noise, and to keep them secret."""
 
 
 class Dataset(_PolicyModel):
@@ -205,7 +207,7 @@ class Policy(_PolicyModel):
     workflows: tuple[PeerWorkflow, ...] = Field(default=(), exclude_if=not_)
     """The permitted workflows in which another hospital sees this one's update."""
     peers: dict[SiteName, Fingerprint] = Field(default_factory=dict, exclude_if=not_)
-    """For a swarm or secure aggregation, each hospital's key fingerprint, including this one's."""
+    """For a swarm, secure aggregation or shared noise, each hospital's key fingerprint."""
     destinations: tuple[OtherDestination, ...] = Field(default=(), exclude_if=not_)
     """Permitted destinations of results, besides the consortium."""
     base_models: Digests | AnyValue
@@ -226,7 +228,7 @@ class Policy(_PolicyModel):
     privacy: PrivacyLimits
     secure_aggregation: SecureAggregation | None = Field(None, exclude_if=not_)
     share_gradients: bool
-    """Whether a task may use gradient averaging, which sends the server the gradient of every batch."""
+    """Whether a task may send the server the gradient of every batch, without noise."""
     share_error_messages: bool
     """Whether error messages may be sent to the server. They never are once records were opened."""
     share_egress_summary: bool
@@ -313,7 +315,7 @@ def find_refusals(
     if use == "train":
         yield from _find_training_refusals(policy, spec.training)
     yield from find_masking_refusals(policy, spec, use)
-    if use == "train" and spec.training.gradient_averaging:
+    if use == "train" and spec.training.gradient_averaging and not spec.shares_noise:
         yield from _find_gradient_refusals(policy, spec.training.batch_size, spec.training.steps)
 
 

@@ -78,7 +78,9 @@ def describe_task(spec: TaskSpec) -> list[str]:
     if training.epochs is not None:
         work = f"{training.epochs:g} epoch(s), in {training.count_steps(0)} to {work}"
     sent = f"{training.inner_rounds} update(s)"
-    if training.gradient_averaging:
+    if spec.shares_noise:
+        sent = f"{training.steps} masked gradient(s)"
+    elif training.gradient_averaging:
         work, sent = f"up to {training.steps} steps", f"up to {training.steps} single-batch gradient(s)"
     rows += [
         ("Each round", f"{work} of {training.batch_size} records, by {training.trainer}"),
@@ -169,10 +171,34 @@ def describe_grant(spec: TaskSpec, grant: Grant, policy: Policy) -> list[str]:
         ("Data set", grant.dataset),
         ("Uses", ", ".join(grant.uses)),
         ("Rounds", f"{grant.rounds}; with repeated ones, your site sends at most {limits}"),
+        *([("Noise", _describe_reliance(grant))] if spec.shares_noise and "train" in grant.uses else []),
         ("Days needed", days),
         ("Expires", format_unix_time(grant.expires_unix_s)),
     ]
     return [f"{label + ':':<13}{text}" for label, text in rows]
+
+
+def _describe_reliance(grant: Grant) -> str:
+    if not grant.relies_on:
+        return (
+            "you rely on nobody, so your site adds all of it. The model learns more if your network's "
+            "hospitals rely on each other"
+        )
+    return (
+        f"you rely on {', '.join(grant.relies_on)}. Your site adds only its share to a sum with some of "
+        "these, and all of the noise to a sum that includes any other hospital"
+    )
+
+
+def find_reliance_risks(grant: Grant) -> Iterator[Risk]:
+    """Yield a warning if a grant's ε depends on other hospitals."""
+    if grant.relies_on:
+        yield Risk(
+            "shared_noise",
+            f"Your ε holds only if {' and '.join(grant.relies_on)} add their noise and keep it secret. One "
+            "of them and your network's server together can remove half of its variance. A patient whom one "
+            "of them also has counts twice under the same noise.",
+        )
 
 
 def describe_weights(spec: TaskSpec, grant: Grant | None) -> list[str]:

@@ -208,6 +208,7 @@ class RankWorker:
         return result if self._rank == 0 else None
 
     compute_gradient = partialmethod(_run, "compute_gradient")
+    sum_clipped_gradients = partialmethod(_run, "sum_clipped_gradients")
     evaluate = partialmethod(_run, "evaluate")
     evaluate_per_example = partialmethod(_run, "evaluate_per_example")
     score = partialmethod(_run, "score")

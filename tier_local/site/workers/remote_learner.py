@@ -140,6 +140,13 @@ class RemoteLearner:
         arguments = {"adapter": adapter, "batch": batch}
         return TrainedAdapter(**self._call("compute_gradient", examples, arguments, progress, (0, 1)))
 
+    def sum_clipped_gradients(
+        self, adapter: Tensors, examples: Sequence[AnyExample], patients: Patients, progress: ProgressCallback
+    ) -> TrainedAdapter:
+        """Compute `Learner.sum_clipped_gradients`, with the patients divided among the workers."""
+        arguments = {"adapter": adapter, "patients": patients}
+        return TrainedAdapter(**self._call("sum_clipped_gradients", examples, arguments, progress, (0, 1)))
+
     def evaluate(
         self,
         adapters: Mapping[str, Tensors | None],

@@ -68,7 +68,16 @@ def test_table_becomes_a_task_and_a_hospitals_files(
     ]
     (tmp_path / "notes.csv").write_text("Question;Answer;Number\r\n" + "\r\n".join(lines), encoding="utf-16")
     drafted = collegium_process(
-        tmp_path, "draft", "notes.csv", ONE_EACH, "--model", model, *cache, "--out", "task.toml"
+        tmp_path,
+        "draft",
+        "notes.csv",
+        ONE_EACH,
+        "--no-private",
+        "--model",
+        model,
+        *cache,
+        "--out",
+        "task.toml",
     )
     assert drafted.returncode == 0, drafted.stderr
     checked = collegium_process(
@@ -105,11 +114,29 @@ def test_long_completions_with_strata_become_a_chat_task(
     ]
     (tmp_path / "notes.json").write_text(json.dumps(rows))
     drafted = collegium(
-        tmp_path, "draft", "notes.json", ONE_EACH, "--model", model, *cache, "--out", "task.toml"
+        tmp_path,
+        "draft",
+        "notes.json",
+        ONE_EACH,
+        "--no-private",
+        "--model",
+        model,
+        *cache,
+        "--out",
+        "task.toml",
     )
     assert drafted.returncode == 0, drafted.stderr
     again = collegium(
-        tmp_path, "draft", "notes.json", ONE_EACH, "--model", model, *cache, "--out", "task.toml"
+        tmp_path,
+        "draft",
+        "notes.json",
+        ONE_EACH,
+        "--no-private",
+        "--model",
+        model,
+        *cache,
+        "--out",
+        "task.toml",
     )
     assert again.returncode == 2
     assert "--out task.toml" in again.stderr

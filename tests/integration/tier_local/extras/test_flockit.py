@@ -52,7 +52,12 @@ def draft_from(
     (file := folder / "conf.yaml").write_text(yaml.safe_dump(sections))
     warnings = [] if warnings is None else warnings
     task = collegium.draft(
-        RECORDS, flockit=file, one_row_per_person=True, model_cache=folder, warn=warnings.append, **options
+        RECORDS,
+        flockit=file,
+        one_row_per_person=True,
+        model_cache=folder,
+        warn=warnings.append,
+        **{"private": False} | options,
     )
     return task, set(re.findall(r"\w+_args\.(\w+)", "\n".join(warnings)))
 

@@ -59,6 +59,7 @@ def task(tmp_path_factory: pytest.TempPathFactory) -> Path:
         "draft",
         export(folder / "note.csv", 0),
         NOTE,
+        "--no-private",
         "--model",
         folder / "model",
         cache,

@@ -318,7 +318,7 @@ def test_other_kinds_and_lora_are_personalized(case: str, tmp_path: Path) -> Non
             else {"prompt": f"{at}?", "completion": f"it is {at}", "mrn": at}
             for at, row in enumerate(sentences)
         ]
-        drafted = collegium.draft(rows, tmp_path / "model", **options)
+        drafted = collegium.draft(rows, tmp_path / "model", private=case == "choices", **options)
     built = drafted.update(training={"steps": 10, "epochs": None}).build(tmp_path / "task")
     assert built.spec.data.kind == case
     (site := Site(tmp_path / "site")).run("waive", "default", "--yes")

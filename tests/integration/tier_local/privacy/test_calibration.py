@@ -133,7 +133,7 @@ def test_a_plugins_model_needs_a_bias_for_its_logits(
     Learner(kind, task.update(privacy={"calibrated": False}).spec, 1)
 
 
-def test_only_a_classifier_from_scratch_is_calibrated() -> None:
+def test_a_regression_cannot_be_calibrated() -> None:
     spec = collegium.draft(kind_data.make_stays(100), kind="tabular-regression").spec
     with pytest.raises(InvalidTaskSpecError, match=r"privacy\.calibrated"):
         changed(spec, privacy=spec.privacy.model_dump() | {"calibrated": True})

@@ -5,6 +5,7 @@ Each succeeds after a waiver, is refused without one, and runs against the priva
 
 import json
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +19,7 @@ from contracts.job import PARENT, Job
 from tests.support.kind_data import Rows, write_rows
 from tests.support.kind_tasks import Site, run_for_error
 from tests.support.recovery import COLUMNS, KEY, Attacker, Values, list_values, make_patients
+from tests.support.simulated_network import record_sums
 from tests.support.task_specs import changed
 from tier_local.common import network as networks
 from tier_local.common.errors import SiteRefusalError
@@ -26,9 +28,13 @@ from tier_local.learning.data.records import HELDOUT_FILE, TRAINING_FILE
 from tier_local.learning.training import dp_sgd
 from tier_local.privacy import votes
 from tier_local.privacy.keys import Identity
+from tier_local.privacy.noise import sample_gaussian
 from tier_local.runners.commands import JobResult, run_job
 from tier_local.runners.in_process import InProcessRunner
+from tier_local.site import secure_aggregation
 from tier_local.site.policy.approval import approve_task, build_grant
+from tier_local.site.results import Update
+from tier_local.site.secure_aggregation import PendingResult
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 PATIENTS, ROUNDS, TARGETS = 200, 5, 7
@@ -42,17 +48,21 @@ CONSENT = "--accept-weights=initial-adapter"
 class Network:
     """Hospitals with the default policy and registered patients, and a server that does as it is told."""
 
-    def __init__(self, folder: Path, hospitals: int, **drafting: Any) -> None:
+    def __init__(self, folder: Path, hospitals: int, *, shares_noise: bool = False, **drafting: Any) -> None:
         self._folder, self._runner = folder, InProcessRunner()
         task = collegium.draft(make_patients(PATIENTS, 0), kind="tabular-classification", **drafting)
+        if shares_noise:
+            task = task.update(training={"gradient_averaging": True, "steps": 1})
         self.spec = task.build(folder / "task").spec
         self.attacker = Attacker(self.spec)
         self.sites = {name: Site(folder / name, name) for name in NAMES[:hospitals]}
         for seed, site in enumerate(self.sites.values(), 1):
             file = write_rows(site.home / "upload.jsonl", make_patients(PATIENTS, seed))
             site.run("dataset", file, "--spec", self._write_spec(), "--dataset=default", "--register")
+            peers = {name: Identity.for_simulation(name).fingerprint for name in self.sites}
+            if shares_noise:
+                site.hospital.change_policy({"peers": peers}, None)
             if self.spec.training.secure_aggregation:
-                peers = {name: Identity.for_simulation(name).fingerprint for name in self.sites}
                 site.hospital.change_policy({"peers": peers, "secure_aggregation": {"min_sites": 3}}, None)
 
     def waive(self) -> None:
@@ -74,6 +84,11 @@ class Network:
             run_for_error(*arguments, "--config", site.home, exit_code=exit_code)
             for site in self.sites.values()
         }
+
+    def rely_on_each_other(self) -> None:
+        for name, site in self.sites.items():
+            peers = (f"--rely-on={each}" for each in self.sites if each != name)
+            site.run("approve", "--spec", self._write_spec(), "--dataset=default", "--yes", *peers)
 
     def force_grant(self) -> None:
         """Write the grant that `approve` refuses, so that only the sites themselves stand in the way."""
@@ -161,6 +176,18 @@ def attack_as_server(network: Network, round_number: int = 2) -> set[Values]:
     return {row for trap, update, start in replies for row in attacker.read_trap(trap, update, units, start)}
 
 
+def attack_sums(network: Network, monkeypatch: pytest.MonkeyPatch) -> set[Values]:
+    """Read the sum that each round's one step opens. No optimizer is in the way, so the trap is simpler."""
+    attacker, sums, guesses = network.attacker, record_sums(monkeypatch), set[Values]()
+    units = list(range(attacker.units))
+    for start in range(170, 170 + 30 * ROUNDS, 30):
+        attacker.plant_trap(trap := attacker.build_zeros(), units, start, 0.0, 1e4)
+        network.train(trap, round_number=2)
+        moved = {name: each.astype(np.float64) + sums[-1][name] for name, each in trap.items()}
+        guesses |= attacker.read_trap(trap, moved, units, start)
+    return guesses
+
+
 def attack_by_votes(network: Network) -> int:
     """Count the patients with a known `KEY` whose label and values, within 0.1 σ, two votes give away."""
     rows, attacker, recovered = network.read_rows(HELDOUT_FILE), network.attacker, 0
@@ -235,6 +262,38 @@ def test_a_server_reads_nothing_from_a_private_task(tmp_path: Path, options: dic
     (network := Network(tmp_path, 1, options=options)).approve()
     assert network.count_recovered(attack_as_server(network)) == 0
     assert_refused(Rule.PRIVACY_BUDGET, network.train, network.attacker.build_zeros(), 2)
+
+
+@pytest.mark.parametrize("honest_share", [1, 0], ids=["noise", "control"])
+@pytest.mark.parametrize("colluders", [(), NAMES[1:2]], ids=["server", "colluding-hospital"])
+def test_shared_noise_stops_a_server(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, colluders: tuple[str, ...], honest_share: int
+) -> None:
+    """Two hospitals are the worst case. The server could subtract a colluder's term, so that is zero."""
+    network = Network(tmp_path, 2, shares_noise=True, options=HIDDEN_LAYER)
+    network.rely_on_each_other()
+    mask = PendingResult._mask_with_noise
+
+    def mask_as_told(pending: PendingResult, request: Any, policy: Any, gradient: Update) -> Any:
+        share = 0 if pending._site.site in colluders else honest_share
+        if pending._site.site in colluders:
+            gradient = Update(network.attacker.build_zeros())
+        monkeypatch.setattr(
+            secure_aggregation, "sample_gaussian", lambda *each: share * sample_gaussian(*each)
+        )
+        masked = mask(pending, request, policy, gradient)
+        return replace(masked, chunks=list(masked.chunks))
+
+    monkeypatch.setattr(PendingResult, "_mask_with_noise", mask_as_told)
+    recovered = network.count_recovered(attack_sums(network, monkeypatch))
+    assert recovered == 0 if honest_share else recovered >= 10
+
+
+def test_an_approval_relies_only_on_other_pinned_hospitals(tmp_path: Path) -> None:
+    network = Network(tmp_path / "shared", 1, shares_noise=True)
+    for name in NAMES[:2]:
+        assert network.approve(f"--rely-on={name}", exit_code=2) == {"unknown_peer"}
+    assert Network(tmp_path / "own", 1).approve("--rely-on=east", exit_code=2) == {"no_shared_noise"}
 
 
 def test_a_masked_vote_gives_rows_away_only_after_a_waiver(tmp_path: Path) -> None:

@@ -2,6 +2,7 @@
 
 import random
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +15,7 @@ from contracts.task import TaskSpec
 from tests.support.kind_data import make_table
 from tests.support.local_policies import policy_fields, with_privacy
 from tests.support.local_world import make_world, write_records
-from tests.support.simulated_network import TABLE, SimulatedNetwork
+from tests.support.simulated_network import TABLE, Change, SimulatedNetwork, intercept_requests
 from tests.support.task_specs import changed
 from tests.support.workers import assert_close
 from tests.support.world_network import WorldNetwork
@@ -24,23 +25,15 @@ from tier_local.learning.data.records import read_records_by_line
 from tier_local.messages import (
     Evaluate,
     Mask,
-    Meta,
-    Precheck,
     Request,
     Train,
     Unmask,
-    decode_request,
-    encode_failure,
-    encode_request,
 )
 from tier_local.privacy.keys import Identity
 from tier_local.privacy.masking import MaskingSession
-from tier_local.runners import in_process
 from tier_local.server.sums import MaskedSum
-from tier_local.site.handlers import handle_request
 from tier_local.site.policy import consent
 from tier_local.site.policy.egress import UnmaskingEvent, read_rows
-from tier_local.site.settings import SiteFile
 from tier_local.transfers import publish_chunks
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
@@ -50,8 +43,6 @@ PINS: dict[str, Any] = {
     "peers": {name: Identity.for_simulation(name).fingerprint for name in SITES},
     "secure_aggregation": {"min_sites": 3},
 }
-Change = Callable[[str, Request, Any], dict[str, Any] | None]
-"""Takes a site, its request and the transport; returns changes to the request, or None to drop out."""
 
 
 def create(
@@ -70,18 +61,7 @@ def network(tmp_path: Path) -> SimulatedNetwork:
 
 @pytest.fixture
 def intercept(monkeypatch: pytest.MonkeyPatch) -> Callable[[Change], None]:
-    def install(change: Change) -> None:
-        def deliver(site: SiteFile, task: Meta, transport: Any, *rest: Any) -> Meta:
-            request = decode_request(task)
-            if (
-                update := {} if isinstance(request, Precheck) else change(site.site, request, transport)
-            ) is None:
-                return encode_failure(JobFailedError("killed"))
-            return handle_request(site, encode_request(request.model_copy(update=update)), transport, *rest)
-
-        monkeypatch.setattr(in_process, "handle_request", deliver)
-
-    return install
+    return partial(intercept_requests, monkeypatch)
 
 
 @pytest.fixture

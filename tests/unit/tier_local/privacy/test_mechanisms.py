@@ -45,6 +45,18 @@ def test_epsilon_is_a_tight_upper_bound_for_the_gaussian_mechanism() -> None:
     assert delta(epsilon) < 1e-5 < delta(0.99 * epsilon)
 
 
+@pytest.mark.parametrize(
+    ("noise_multiplier", "sample_rate", "steps", "expected"),
+    [(1.25, 0.2, 60, 7.8172), (2.1, 0.4, 60, 7.8697), (0.8, 0.02, 300, 4.0140)],
+)
+def test_epsilon_agrees_with_another_accountant(
+    noise_multiplier: float, sample_rate: float, steps: int, expected: float
+) -> None:
+    """The expected values are from the `PLDAccountant` of Google's dp-accounting 0.7.0."""
+    settings = SETTINGS.model_copy(update={"noise_multiplier": noise_multiplier, "sample_rate": sample_rate})
+    assert expected <= compute_epsilon(settings, Usage(train=steps, statistics=2)) < 1.005 * expected
+
+
 def test_counting_labels_costs_the_training_patients_one_gaussian_release() -> None:
     counting = SETTINGS.model_copy(update={"label_noise_multiplier": SETTINGS.statistics_noise_multiplier})
     assert compute_epsilon(counting, Usage(train=30)) == compute_epsilon(SETTINGS, Usage(30, statistics=1))
@@ -68,7 +80,6 @@ def test_calibration_spends_the_target_on_training_and_on_votes(
 @pytest.mark.parametrize(
     "changes",
     [
-        {"training": {"gradient_averaging": True}},
         {"training": {"epochs": 1}},
         {"training": {"max_grad_norm": 1e-32}},
         {"training": {"site_weights": "examples"}},

@@ -14,9 +14,9 @@ from contracts.adapter.manifest import Tensors
 from contracts.sanitize import sanitize_text
 from contracts.task import TaskSpec
 from contracts.task.adapter import Lora
-from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData, get_strata
+from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData, get_label_shares, get_strata
 from contracts.task.defaults import DraftSettings
-from tier_local.common.devices import AttnImplementation
+from tier_local.common.devices import AttnImplementation, select_device
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.records import InvalidRecordError, Message, Record, RecordReader, sample_evenly
 from tier_local.learning.data.row_files import RowFile
@@ -170,18 +170,27 @@ class CausalLm(TaskKind[Example]):
         base = load_model(self.model_folder, draft.base_model.precision, torch.device("cpu"))
         return create_initial_adapter(draft.adapter, base, draft.training.seed)
 
-    def initialize_from_texts(self, draft: TaskSpec, adapter: Tensors, public_texts: Path) -> Tensors:
-        """Run the public texts through the base model on the CPU, and fit LoRA's A matrices to them."""
+    def initialize_from_texts(self, draft: TaskSpec, adapter: Tensors, public_texts: Path | None) -> Tensors:
+        """Run the texts through the base model, on a GPU if there is one, and fit LoRA's A to them."""
         if not isinstance(draft.adapter, Lora):
             return super().initialize_from_texts(draft, adapter, public_texts)
         if draft.adapter.adapts_head:
-            raise InvalidInputError("public texts cannot initialize LoRA on lm_head; remove one or the other")
-        examples = self.encode(public_init.read_public_texts(public_texts, draft.data)).examples
-        return public_init.initialize_from_texts(
-            self.load_model(draft, torch.device("cpu"), None),
-            adapter,
-            [window for each in examples for window in self.split_example(each)],
-        )
+            raise InvalidInputError(
+                "A cannot be fitted on lm_head; remove that, or public_texts and freeze_a"
+            )
+        if public_texts is None:
+            records = public_init.generate_random_records(
+                self.tokenizer, draft.data, draft.adapter.rank, draft.training.seed
+            )
+            examples = list(map(self.encoder.encode_untruncated, records))
+        else:
+            whole = self.encode(public_init.read_public_texts(public_texts, draft.data)).examples
+            examples = [window for each in whole for window in self.split_example(each)]
+        model = self.load_model(draft, select_device("auto"), None)
+        adapter = public_init.initialize_from_texts(model, adapter, examples)
+        if draft.is_calibrated and draft.adapter.freeze_a and (shares := get_label_shares(draft.data)):
+            return public_init.start_at_label_shares(model, adapter, examples, shares)
+        return adapter
 
     def export(self, spec: TaskSpec, tensors: Tensors, options: ExportOptions, folder: Path) -> None:
         """Write a PEFT adapter or a merged Transformers model, with the chat template used in training."""

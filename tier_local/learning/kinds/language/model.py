@@ -91,6 +91,7 @@ class CausalLmModel(TaskModel[Example]):
         self._model.enable_packing()
         self._activations = self._create_cache(list(get_blocks(model))[: self.adapter.first_block])
         self._training_groups: Groups | None = None
+        self.is_calibrated_by_loss = spec.is_calibrated
         self.per_example_layers = self._find_per_example_layers(model)
 
     def separate_rows(self) -> AbstractContextManager[None]:

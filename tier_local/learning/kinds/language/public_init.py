@@ -1,17 +1,24 @@
-"""Initialization of LoRA's A matrices from public texts.
+"""Initialization of LoRA from public texts, or from random ones.
 
 Each A becomes the whitened principal directions of its layer's inputs, much as in EVA (arXiv:2410.07170).
 DP-SGD adds the same noise in every direction, so the directions that B sees should be few, informative and
-equally strong.
+equally strong. Random tokens in the task's prompt find nearly the same directions as real texts do.
 
 Shapes: N positions, I inputs of a layer, R rank.
 """
 
+import math
+import random
 from collections.abc import Sequence
+from dataclasses import replace
+from itertools import cycle
 from pathlib import Path
+from typing import Literal
 
+import numpy as np
 import torch
 from torch import Tensor
+from transformers import PreTrainedTokenizerFast
 
 from contracts.adapter.manifest import Tensors
 from contracts.task.data import ChatData, Data
@@ -26,6 +33,8 @@ _MAX_FILE_BYTES = 16 << 20
 _MAX_POSITIONS = 2048
 _DAMPING = 2.0
 """Directions up to this multiple of the weakest one are poorly estimated, and are not fully amplified."""
+_RANDOM_TEXT_TOKENS = (3, 12)
+_MIX_TEXTS, _MIX_BATCH_SIZE, _MIX_STEPS, _MIX_RATE = 32, 16, 20, 0.006
 
 
 def read_public_texts(path: Path, data: Data) -> Sequence[Record]:
@@ -45,6 +54,22 @@ def read_public_texts(path: Path, data: Data) -> Sequence[Record]:
     return [Record((Message(role="user", content=line),), 0) for line in lines if line.strip()]
 
 
+def generate_random_records(
+    tokenizer: PreTrainedTokenizerFast, data: Data, rank: int, seed: int
+) -> list[Record]:
+    """Return enough records of random tokens to fit an A of this rank."""
+    generator = random.Random(seed)
+    tokens = sorted(set(range(tokenizer.vocab_size)).difference(tokenizer.added_tokens_decoder))
+
+    def generate(role: Literal["user", "assistant"]) -> Message:
+        text = tokenizer.decode(generator.choices(tokens, k=generator.randint(*_RANDOM_TEXT_TOKENS)))
+        return Message(role=role, content=f"{text}.")
+
+    if isinstance(data, ChatData):
+        return [Record((generate("user"), generate("assistant")), 0) for _ in range(rank)]
+    return [Record((generate("user"),), 0) for _ in range(2 * rank)]
+
+
 def initialize_from_texts(model: CausalLmModel, adapter: Tensors, examples: Sequence[Example]) -> Tensors:
     """Return an initial LoRA adapter with new A matrices.
 
@@ -62,10 +87,42 @@ def initialize_from_texts(model: CausalLmModel, adapter: Tensors, examples: Sequ
     return tensors
 
 
+def start_at_label_shares(
+    model: CausalLmModel, adapter: Tensors, examples: Sequence[Example], shares: Sequence[float]
+) -> Tensors:
+    """Return an adapter that predicts the task's mix of labels on average (as in arXiv:2102.09690).
+
+    A base model favours some labels whatever the text, and few noisy steps cannot undo that. The strongest
+    direction of a fitted A is nearly the same for all texts, so B's first column serves as a bias.
+
+    Args:
+        model: The model, whose A is frozen.
+        adapter: The result of `initialize_from_texts`.
+        examples: Texts whose own labels are ignored.
+        shares: The frequency of each label.
+    """
+    labels = [*range(len(shares))] * math.ceil(_MIX_TEXTS / len(shares))
+    labelled = [replace(each, stratum=label) for label, each in zip(labels, cycle(examples))]
+    model.adapter.load(adapter)
+    rows = model.prepare_training(labelled, range(len(labelled)), _MIX_STEPS * len(labelled))
+    factors = [each for name, each in model.adapter.parameters.items() if name.endswith(".lora_B.weight")]
+    optimizer = torch.optim.Adam(factors)
+    for step in range(_MIX_STEPS):
+        optimizer.param_groups[0]["lr"] = _MIX_RATE * (1 - step / _MIX_STEPS)
+        optimizer.zero_grad()
+        for start in range(0, len(rows), _MIX_BATCH_SIZE):
+            batch = rows[start : start + _MIX_BATCH_SIZE]
+            model.backward(batch, np.array([shares[each.stratum] for each in batch]))
+        for gradient in filter(torch.is_tensor, (each.grad for each in factors)):
+            gradient[:, 1:] = 0
+        optimizer.step()
+    return model.adapter.extract()
+
+
 def _whiten(inputs_NI: Tensor, rank: int) -> Tensor:
     if min(inputs_NI.shape) < rank:
         raise InvalidInputError(
-            f"a layer has {inputs_NI.shape[1]} inputs, and the public texts give {len(inputs_NI)} samples of "
+            f"a layer has {inputs_NI.shape[1]} inputs, and the texts give {len(inputs_NI)} samples of "
             f"them; both must be at least adapter.rank ({rank})"
         )
     _, strengths, directions = torch.linalg.svd(inputs_NI.float(), full_matrices=False)

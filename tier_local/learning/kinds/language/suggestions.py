@@ -16,7 +16,7 @@ from transformers import PreTrainedTokenizerFast
 
 from contracts.spec_model import SpecModel
 from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData
-from contracts.task.defaults import DraftSettings, merge_settings
+from contracts.task.defaults import DraftSettings, get_setting, merge_settings
 from tier_local.common.errors import InvalidInputError, RecordsTooLongError
 from tier_local.learning.data.cells import merge_spellings, normalize_label
 from tier_local.learning.data.disclosure import (
@@ -64,7 +64,8 @@ _MAX_COMPLETION_TOKENS = 1024
 _MIN_COVERAGE = 0.9
 _LONG_TAIL_FACTOR = 4
 """Further room for a classifier if many texts are longer, but too few for a draft to show their length."""
-_FROZEN_A_RATE = 0.008
+_FROZEN_A_RATE, _FROZEN_A_TEXT_RATE = 0.005, 0.0005
+"""Noise in B reaches the logits of the whole vocabulary, of which a classifier reads only a few."""
 _TEMPLATE_TOKENS, _TEMPLATE_RECORDS = 1024, 400
 """Assumed without data. An admin who knows better changes the steps when drafting a task."""
 _UNLIMITED_TOKENS = MAX_RECORD_BYTES
@@ -165,7 +166,7 @@ def suggest_settings(request: DraftRequest) -> DraftSettings:
         "columns": request.columns,
         "base_model": {"precision": "nf4" if is_quantized(config) else preset.precision},
         "training": {
-            "learning_rate": _FROZEN_A_RATE if request.freeze_a else recommend_learning_rate(model),
+            "learning_rate": recommend_learning_rate(model),
             "gradient_checkpointing": preset.gradient_checkpointing,
         },
     }
@@ -175,7 +176,10 @@ def suggest_settings(request: DraftRequest) -> DraftSettings:
         return settings
     block, name, inputs = find_last_linear_layer(model)
     adapter = {"rank": min(256, inputs // 2), "target_modules": [name], "layers_to_transform": [block]}
-    return merge_settings(settings, {"adapter": adapter | {"freeze_a": True}})
+    rate = _FROZEN_A_RATE if get_setting(settings, "data.labels") else _FROZEN_A_TEXT_RATE
+    return merge_settings(
+        settings, {"adapter": adapter | {"freeze_a": True}, "training": {"learning_rate": rate}}
+    )
 
 
 def _adapt_top_blocks(model: Path, count: int) -> DraftSettings:

@@ -24,7 +24,9 @@ def test_a_draft_trains_a_4_bit_gpt2_and_float32_is_refused(stored: str, tmp_pat
     ).save_pretrained(folder)
     rows = [{"prompt": f"Case {number}?", "completion": f"Note {number}."} for number in range(60)]
     (file := tmp_path / "rows.jsonl").write_text("\n".join(map(json.dumps, rows)))
-    task = collegium.draft(file, str(folder), model_cache=tmp_path / "models", one_row_per_person=True)
+    task = collegium.draft(
+        file, str(folder), private=False, model_cache=tmp_path / "models", one_row_per_person=True
+    )
     with pytest.raises(InvalidInputError, match="base_model/precision"):
         task.update(base_model={"precision": "float32"}).build(tmp_path / "refused")
     learner = Learner(task.load_kind(), task.build(tmp_path / "task").spec, 1, torch.device("cpu"))

@@ -32,7 +32,7 @@ def test_the_draft_trains_untrained_tokens(is_tied: bool, precision: str, tmp_pa
     rows = write_rows(tmp_path / "rows", [{"prompt": f"q{n}", "completion": "examplin"} for n in range(10)])
     training = {"steps": 40, "batch_size": 4, "learning_rate": 0.01, "seed": 1}
     task = (
-        collegium.draft(rows, base, one_row_per_person=True, model_cache=cache)
+        collegium.draft(rows, base, private=False, one_row_per_person=True, model_cache=cache)
         .expand()
         .update(base_model={"precision": precision})
     )

@@ -64,6 +64,7 @@ def base(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def draft(base: Path, **options: Any) -> collegium.Task:
+    options = {"private": False} | options
     return collegium.draft(ROWS, one_row_per_person=True, model_cache=base.with_name("cache"), **options)
 
 

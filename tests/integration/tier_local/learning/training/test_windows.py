@@ -125,6 +125,8 @@ def test_a_record_that_cannot_be_split_is_dropped(chat: ChatTask, is_private: bo
 def test_a_draft_truncates_no_note(tmp_path: Path) -> None:
     random_llama.write(tmp_path / "model")
     rows = [{"text": make_note(3000 + number)} for number in range(12)]
-    task = collegium.draft(rows, tmp_path / "model", one_row_per_person=True, model_cache=tmp_path / "cache")
+    task = collegium.draft(
+        rows, tmp_path / "model", private=False, one_row_per_person=True, model_cache=tmp_path / "cache"
+    )
     checked = task.check(rows)
     assert (len(checked.lines), checked.windowed, checked.truncated) == (12, 12, 0)

@@ -13,7 +13,7 @@ from typer.testing import CliRunner
 import collegium
 from collegium import InvalidInputError, Task
 from collegium.cli.main import app
-from contracts.task.draft import WAIVER_NOTICE
+from contracts.task.draft import WAIVER_NOTICE, Draft
 from deploy.demo import random_llama
 from tests.support.kind_data import Rows, make_images, make_series, make_stays, make_table, write_rows
 from tier_local.extras.kinds.tabular import ClassificationOptions, TabularClassification
@@ -228,10 +228,13 @@ def test_the_command_shows_what_it_copied_and_is_private_by_default(
         assert (privacy.get("epsilon"), privacy.get("unit")) == ((None, None) if flags else (8, "patient"))
 
 
-def test_a_pretrained_model_gets_noise_only_on_request(language: dict[str, Any]) -> None:
+def test_a_language_model_gets_noise_unless_the_author_opts_out(language: dict[str, Any]) -> None:
     rows, messages = [{"mrn": n, "text": f"{n}?", "label": "ab"[n % 2]} for n in range(40)], list[str]()
-    assert "privacy" not in draft(rows, private=None, warn=messages.append, **language).settings
+    assert "privacy" not in draft(rows, private=False, warn=messages.append, **language).settings
     assert WAIVER_NOTICE in "".join(messages)
-    assert draft(rows, private=True, **language).settings["privacy"]["epsilon"] == 8
+    for options, is_frozen in (({}, True), ({"blocks": 1}, False)):
+        spec = Draft.parse(draft(rows, private=None, **options, **language).settings).to_spec()
+        assert (spec.privacy.epsilon, spec.shares_noise, spec.is_calibrated) == (8, True, True)
+        assert spec.adapter.freeze_a == is_frozen
     with pytest.raises(InvalidInputError, match="conflicts"):
         draft(rows, private=False, epsilon=3, **language)

@@ -52,7 +52,12 @@ def make_draft(
         patch("tier_local.learning.kinds.language.suggestions.load_tokenizer", return_value=tokenizer),
     ):
         collegium.draft(
-            folder / "records", "model", one_row_per_person=True, blocks=blocks, options=options
+            folder / "records",
+            "model",
+            private=False,
+            one_row_per_person=True,
+            blocks=blocks,
+            options=options,
         ).save(folder / "task.toml")
     assert "Smith" not in (folder / "task.toml").read_text()
     return Task.load(folder / "task.toml").spec

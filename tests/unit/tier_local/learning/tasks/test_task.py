@@ -141,9 +141,9 @@ def test_a_draft_cannot_publish_a_file_that_its_author_never_had(tmp_path: Path)
     random_llama.write(model := tmp_path / "model")
     file, cache, texts = tmp_path / "task.toml", tmp_path / "cache", tmp_path / "notes.txt"
     texts.write_text("\n".join(f"public text {n}" for n in range(40)))
-    collegium.draft(rows, model=model, model_cache=cache, one_row_per_person=True, public_texts=texts).save(
-        file
-    )
+    collegium.draft(
+        rows, model=model, model_cache=cache, private=False, one_row_per_person=True, public_texts=texts
+    ).save(file)
     Task.load(file, cache).build(tmp_path / "own")
 
     texts.write_text("\n".join(f"private note {n}" for n in range(40)))

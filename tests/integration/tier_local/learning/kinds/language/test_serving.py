@@ -40,6 +40,7 @@ def train(folder: Path, completions: list[str], **data: object) -> collegium.Run
         "model": collegium.draft(
             [{"text": f"Note {number}."} for number in range(10)],
             save_base(folder / "base"),
+            private=False,
             one_row_per_person=True,
             model_cache=folder / "cache",
         ).settings["model"],
