@@ -128,6 +128,22 @@ def test_a_reviewer_approves_and_refuses(console: Console, task: DraftedTask) ->
     expect(page.get_by_label("API token")).to_be_visible()
 
 
+def test_a_reviewer_chooses_whom_to_rely_on(console: Console, task: DraftedTask) -> None:
+    hospital, training = console.site.hospital, task.spec.training.model_dump() | {"gradient_averaging": True}
+    hospital.change_policy({"peers": {"east": "1" * 64, "south": "2" * 64}}, None)
+    digest = console.offer(changed(task.spec, name="shared", training=training))
+    console.sign_in(Scope.REVIEW)
+    console.visit("shared")
+    console.page.get_by_label("Data set").fill("stays")
+    console.page.get_by_label("south").check()
+    console.check("east")
+    console.press("Review the approval")
+    console.check("Noise", "south")
+    console.press("Approve")
+    console.check("Change the decision")
+    assert hospital.read_policy().grants[digest].relies_on == ("south",)
+
+
 def test_every_cause_of_a_wait_is_shown(console: Console, task: DraftedTask) -> None:
     waits = tuple(
         Wait(party="network", name=f"n{number}", cause=cause, since_unix_s=1_800_000_000)
@@ -139,7 +155,12 @@ def test_every_cause_of_a_wait_is_shown(console: Console, task: DraftedTask) -> 
     console.sign_in(Scope.REVIEW)
     console.check("In round 2", *(each.describe().removeprefix("network ") for each in waits))
     console.visit("counts")
-    assert [each.is_checked() for each in console.page.locator("[name=use]").all()] == [False, False, True, False]
+    assert [each.is_checked() for each in console.page.locator("[name=use]").all()] == [
+        False,
+        False,
+        True,
+        False,
+    ]
 
 
 def test_an_operator_sees_what_happened_and_pauses(console: Console, task: DraftedTask) -> None:

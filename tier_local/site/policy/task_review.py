@@ -185,8 +185,8 @@ def _describe_reliance(grant: Grant) -> str:
             "hospitals rely on each other"
         )
     return (
-        f"you rely on {', '.join(grant.relies_on)}. Your site adds only its share to a sum with some of "
-        "these, and all of the noise to a sum that includes any other hospital"
+        f"you rely on {', '.join(grant.relies_on)}. Your site adds only its share of the noise, unless a "
+        "sum also includes a hospital that you do not rely on"
     )
 
 
@@ -195,9 +195,9 @@ def find_reliance_risks(grant: Grant) -> Iterator[Risk]:
     if grant.relies_on:
         yield Risk(
             "shared_noise",
-            f"Your ε holds only if {' and '.join(grant.relies_on)} add their noise and keep it secret. One "
-            "of them and your network's server together can remove half of its variance. A patient whom one "
-            "of them also has counts twice under the same noise.",
+            f"Your ε holds only if each hospital that you rely on ({', '.join(grant.relies_on)}) adds its "
+            "noise and keeps it secret. Together with your network's server, one such hospital can remove "
+            "half of the variance. A patient who is also treated there counts twice under the same noise.",
         )
 
 
