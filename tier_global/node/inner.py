@@ -16,6 +16,7 @@ from typing import Annotated, Protocol, TypeVar, runtime_checkable
 from pydantic import BaseModel, ConfigDict, Field, with_config
 
 from collegium.common.system.checks import Check
+from collegium.common.system.files import atomic_write
 from collegium.common.system.isolation import Fork
 from contracts.adapter.manifest import Buffer
 from contracts.api.lifecycle import NetworkReports, Offer
@@ -170,6 +171,13 @@ class InnerProcess:
             return self._worker.call(call, result_type, job.deadline_unix_s + _DEADLINE_GRACE_S - time.time())
         finally:
             save_heartbeats(out, self._state_folder / HEARTBEAT_FOLDER)
+
+
+def write_training_result(result: TrainingResult, out: Path) -> None:
+    """Write the files that `read_training_result` reads. It fails unless both are complete."""
+    out.mkdir(exist_ok=True)
+    atomic_write(out / "adapter.safetensors", result.adapter)
+    atomic_write(out / "report.json", result.report)
 
 
 def read_training_result(out: Path) -> TrainingResult:

@@ -33,7 +33,7 @@ from contracts.task.recipe import Recipe
 from contracts.versions import NODE_MESSAGES, describe_mismatch
 from tier_global.errors import ChainUnavailableError, InnerJobError, NodeRefusalError
 from tier_global.node.database import NodeDatabase, Stored, StoredAttestation, StoredProposal, StoredVote
-from tier_global.node.inner import InnerProcess
+from tier_global.node.inner import InnerProcess, read_training_result, write_training_result
 from tier_global.node.lineage import Lineage
 from tier_global.node.round_folder import RoundFolder
 from tier_global.rounds.chain_view import JsonRpcChainView
@@ -86,6 +86,8 @@ class _StageContext:
     deadline_unix_s: float
     schedule_round: int
     """The position in the learning rate schedule, which aborted rounds do not advance."""
+    result_folder: Path
+    """Keeps a training result for a round that repeats this one, with the same parent."""
 
 
 @dataclass
@@ -213,6 +215,8 @@ class Node:
             folder.files.remove_partial()
             folder.adopt(spec_digest)
             spec = folder.files.spec(spec_digest)
+            schedule_round = self.chain.task(request.task).rounds_played + 1
+            result_folder = folder.adopt_result(f"{schedule_round}-{view.parent_digest}")
             try:
                 folder.adopt(view.parent_digest)
                 self._lineage(request).verify(
@@ -222,8 +226,9 @@ class Node:
                 # Also after an error, which may be a full disk.
                 folder.prune_earlier_rounds()
             parent = folder.files.parent(spec, view.parent_digest)
-            schedule_round = self.chain.task(request.task).rounds_played + 1
-            yield _StageContext(stage, request, view, folder, spec, parent, deadline_unix_s, schedule_round)
+            yield _StageContext(
+                stage, request, view, folder, spec, parent, deadline_unix_s, schedule_round, result_folder
+            )
 
     def _build_job(
         self, work: _StageContext, kind: JobKind, candidates: dict[str, str | Recipe]
@@ -293,14 +298,20 @@ class Node:
 
     def _run_training(self, work: _StageContext) -> StoredProposal:
         started_unix_s = self.clock.now_unix_s()
-        with work.folder.work_folder(Stage.TRAIN) as out, self._cancel_after_phase(work, out):
-            trained = self.inner.train(*self._build_job(work, "train", {}), out)
+        try:
+            trained = read_training_result(work.result_folder)
+        except InnerJobError:
+            with work.folder.work_folder(Stage.TRAIN) as out, self._cancel_after_phase(work, out):
+                trained = self.inner.train(*self._build_job(work, "train", {}), out)
         try:
             adapter = work.spec.manifest.decode(trained.adapter)
             report = trained.report.decode("utf-8")
             digest = work.folder.files.write_proposal(work.spec, work.parent, adapter, trained.records)
         except (InvalidAdapterError, UnicodeDecodeError) as error:
             raise InnerJobError(f"the network's own adapter or report is not usable: {error}") from error
+        if work.spec.shares_noise:
+            # Hospitals cannot replay such a round, so repeating it after an abort would spend their budget.
+            write_training_result(trained, work.result_folder)
         opening = Opening(
             node=self._address,
             task=work.request.task,

@@ -76,6 +76,14 @@ class RoundFolder:
                     (folder / _FILES / digest).replace(self.path / _FILES / digest)
         return self.files.has(digest)
 
+    def adopt_result(self, key: str) -> Path:
+        """Return the folder for the training result with this key, after moving an earlier round's here."""
+        name = f"result-{key}"
+        for folder in self._iter_earlier_folders():
+            with suppress(OSError):
+                (folder / name).rename(self.path / name)
+        return self.path / name
+
     def prune_earlier_rounds(self) -> None:
         """Delete the node's local folders for this task's earlier rounds."""
         for folder in self._iter_earlier_folders():

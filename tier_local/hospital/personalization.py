@@ -15,6 +15,7 @@ from collegium.common.system.files import locked_folder, sync_folder
 from contracts.adapter.manifest import Tensors
 from contracts.digests import digest_chunks, file_digest
 from contracts.task import TaskSpec
+from contracts.task.compatibility import Feature
 from contracts.task.parent import Parent
 from contracts.task.training import BUILTIN_TRAINER
 from tier_local.common.devices import describe_device
@@ -22,7 +23,9 @@ from tier_local.common.files import mmap_chunks
 from tier_local.learning.evaluation.calibration import fit_calibration
 from tier_local.learning.evaluation.evaluator import Evaluator
 from tier_local.learning.evaluation.results import ALONE, BASE, LOSS, PERSONALIZED, SHARED, Evaluation
+from tier_local.learning.kinds.base import AnyKind
 from tier_local.learning.run import Owner, Run
+from tier_local.learning.training.initial_adapter import LORA_A
 from tier_local.learning.training.label_offsets import compute_offsets
 from tier_local.learning.training.local import LocalTrainer, SiteExamples
 from tier_local.site.gpu_queue import GpuLease
@@ -104,7 +107,7 @@ def personalize(
             site.state_folder, site.local_device, limits, permit.check, lambda text: progress(text, 0, 1)
         )
         device = select_permitted_device(site.local_device, limits)
-        initial = task.initial or kind.create_initial_adapter(spec)
+        initial = task.initial or _recompute_start(kind, spec, task.shared.adapter)
         trainer = LocalTrainer(
             kind,
             spec,
@@ -186,6 +189,16 @@ def _describe_default(owner: Owner) -> str:
         f"the default model is {owner.default_adapter}: the held-out patients show {evidence} "
         "beyond chance from personalizing"
     )
+
+
+def _recompute_start(kind: AnyKind, spec: TaskSpec, shared: Tensors) -> Tensors:
+    """Take a frozen A from the shared model. It was fitted, and a random one would weaken `alone`."""
+    fitted = (
+        {name: shared[name] for name in shared if name.endswith(LORA_A)}
+        if spec.features[Feature.FREEZE_A]
+        else {}
+    )
+    return {**kind.create_initial_adapter(spec), **fitted}
 
 
 def _list_caveats(spec: TaskSpec, initial: Tensors, records: Selection) -> Iterator[str]:

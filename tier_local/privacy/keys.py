@@ -129,7 +129,7 @@ class SessionKey:
     ) -> None:
         """Check the keys that the server relayed against the pinned fingerprints in `peers`.
 
-        None accepts anybody's key, for a result that would be safe without a mask.
+        None accepts anybody's key. The caller must then protect its result from unknown peers.
 
         Raises:
             PolicyRefusalError: Under `rule`, if this key is missing, or one is not a peer's for this work.

@@ -12,7 +12,7 @@ from uuid import uuid4
 from contracts.adapter.manifest import Buffer, Tensors
 from contracts.api.statistics import DatasetStatistics
 from contracts.buffers import split_buffer
-from contracts.digests import format_digest
+from contracts.digests import ZERO_DIGEST, format_digest
 from contracts.task import TaskSpec
 from contracts.validation.statistics import ValidationStatistics
 from tier_local.common.devices import DeviceType
@@ -156,6 +156,9 @@ def list_payloads(
             return [Payload.from_json("dry_run", {})]
         case ModelReceipt():
             return [Payload.from_json("receipt", {})]
+        case Update() if spec.shares_noise:
+            # It has no noise yet, so no ε would cover its digest.
+            return [Payload(kind="gradient", size_bytes=spec.manifest.file_bytes, digest=ZERO_DIGEST)]
         case Update():
             kind: PayloadKind = "gradient" if spec.training.gradient_averaging else "adapter"
             adapter = _describe_file(kind, _iter_file(spec, result))

@@ -112,16 +112,17 @@ class PendingResult:
     def _mask_with_noise(self, request: Mask, policy: Policy, gradient: Update) -> MaskedValues:
         spec, keys = self._spec, request.keys
         assert spec.privacy is not None
-        others = sorted(keys.keys() - {self._site.site, *policy.grants[spec.digest].relies_on})
         if spec.training.secure_aggregation:
             signature = self._session.join(keys, request.part, policy.peers, _get_min_sites(policy))
         else:
-            # The site's own key needs no pin. With all of the noise, neither do the others.
-            pins = None if others else policy.peers | {self._site.site: self.key.key.fingerprint}
-            signature = self._session.join(keys, request.part, pins, min_sites=1)
+            signature = self._session.join(keys, request.part, peers=None, min_sites=1)
+        pins = {name: policy.peers.get(name) for name in policy.grants[spec.digest].relies_on}
+        pins[self._site.site] = self.key.key.fingerprint
+        others = sorted(name for name, key in keys.items() if key.fingerprint != pins.get(name))
         if others and request.inner_round.number == 1:
             self._site.log_locally(
-                f"adding all of the noise: the approval does not rely on {', '.join(others)}"
+                f"adding all of the noise, because of {', '.join(others)}: "
+                "not named in the approval, or not with the key that `peers` pins"
             )
         std = spec.privacy.noise_multiplier / math.sqrt(1 if others else len(keys))
         terms = masked_sums.iter_update_terms(spec, request.part, gradient.adapter, self._start, self._start)

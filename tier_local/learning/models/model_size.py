@@ -59,10 +59,11 @@ def find_last_linear_layer(folder: Path) -> tuple[int, str, int]:
 
     model = build_empty_model(folder)
     block = len(get_blocks(model)) - 1
-    # The MLP's projection back to the hidden size is the layer with the most inputs.
+    # The MLP's projection back to the hidden size is the layer with the most inputs. With experts, which
+    # are no linear layers, the attention's projections tie, and the last of them writes its output.
     layers = {name: model.get_submodule(name) for name in find_linear_layers(model, [block])}
     inputs = {name: getattr(each, "in_features", None) or each.nx for name, each in layers.items()}
-    name = max(inputs, key=inputs.__getitem__)
+    name = max(reversed(inputs), key=inputs.__getitem__)
     return block, name.partition(f".{block}.")[2], inputs[name]
 
 

@@ -163,14 +163,16 @@ def draft(
             if entries:
                 raise InvalidInputError("--start-from supplies the dictionary, so omit --dictionary")
             entries, groups = layout.get("dictionary", {}), _get_subgroups(start) | groups
+    is_default = private is None and epsilon is None
     epsilon = _choose_epsilon(private, epsilon, delta, by_default=not (model and kind))
     if epsilon and model and not (kind or blocks or config):
         # Noise would drown the gradients of a larger adapter.
         freeze_a |= start is None or (isinstance(start.settings, Lora) and start.settings.freeze_a)
-    if epsilon and model and not freeze_a:
-        warn(
-            "warning: noise can drown the gradients of an adapter whose A is not frozen. Check it with "
-            f"`collegium simulate`, and if it learns too little, {_OPT_OUT}"
+    if is_default and model and epsilon and not freeze_a:
+        raise InvalidInputError(
+            "with --blocks, --flockit or --start-from, all of LoRA is trained, and the noise of differential "
+            "privacy may leave little to learn. Choose: pass --private (in Python, private=True), "
+            f"or {_OPT_OUT}"
         )
     if trainer != BUILTIN_TRAINER and plugin is None:
         raise InvalidInputError(f"the trainer {trainer} is not built in; pass --plugin")

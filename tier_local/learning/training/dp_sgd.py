@@ -126,7 +126,7 @@ def _compute_factors(
     if model.calibrated_bias is not None:
         errors_B = _read_errors(model, gradients.tensors, norms_B)
     elif model.is_calibrated_by_loss:
-        # The probability of all other labels. With two labels, that is the same error.
+        # 1 - p(label). With two labels of one token each, that is the same error.
         errors_B = -torch.expm1(-gradients.losses_B.to(norms_B))
     else:
         return (clip_norm / norms_B).clamp(max=1).nan_to_num(0)

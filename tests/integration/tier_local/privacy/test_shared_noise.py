@@ -97,16 +97,16 @@ def test_no_clip_norm_rounds_the_noise_away(tmp_path: Path, measure_noise: Any, 
     assert measure_noise(network) == pytest.approx(1, rel=0.1)
 
 
-def test_a_server_cannot_pose_as_a_peer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_server_gains_nothing_by_posing_as_a_peer(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, measure_noise: Any
+) -> None:
     def load_identity(site: SiteFile, _: Rule) -> Identity:
         return Identity(site.site, Identity.for_simulation("server" if site.site == LAST else site.site).key)
 
     monkeypatch.setattr(SiteFile, "load_identity", load_identity)
-    (network := create(tmp_path, EVERYONE)).configure(min_sites=3)
-    with pytest.raises(SiteRefusalError) as refused:
-        network.train()
-    assert (refused.value.site, refused.value.rule) == (FIRST, Rule.SECURE_AGGREGATION)
-    assert not network.list_egress(FIRST, "gradient")
+    # Both hospitals add all of it, and the impostor its share.
+    assert measure_noise(network := create(tmp_path, EVERYONE)) == pytest.approx(2 + 1 / 3, rel=0.1)
+    assert LAST in network.read_log(FIRST)
 
 
 def test_no_sum_opens_unless_every_site_has_signed_its_cohort(
@@ -149,7 +149,9 @@ def test_every_step_is_charged_and_a_spare_round_pays_for_repeated_ones(
         network.train(round_number)
     charges = select_events(read_rows(network.hospitals[FIRST].state), PrivacyEvent)
     assert [each.count for each in charges] == [1] * 8
-    assert len({each.charge for each in network.list_egress(FIRST, "gradient")}) == 8
+    sent = network.list_egress(FIRST, "gradient")
+    assert len({each.charge for each in sent}) == 8
+    assert len({each.payloads[0].digest for each in sent}) == 1, "the log tells noiseless gradients apart"
     with pytest.raises(SiteRefusalError) as refused:
         network.train(3)
     assert refused.value.rule is Rule.PRIVACY_BUDGET

@@ -15,6 +15,7 @@ from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import sort_addresses
 from contracts.protocol.signatures import recover_signer
 from contracts.protocol.views import RoundView
+from contracts.task import TaskSpec
 from contracts.versions import NODE_MESSAGES
 from tests.support import global_sim
 from tests.support.global_sim import GRANT, INITIAL_ADAPTER, PHASE_S, SPEC, Sim, SimNode, make_adapter
@@ -113,6 +114,20 @@ def test_aborted_rounds_do_not_advance_the_schedule(sim: Sim) -> None:
 
     assert isinstance(send(sim, train_request(round=6)), TrainReply)
     assert [job.round_number for job in first_proposer(sim).inner.received] == [4]
+
+
+@pytest.mark.parametrize(("shares_noise", "jobs"), [(True, [1, 2]), (False, [1, 1, 1, 2])])
+def test_a_result_with_shared_noise_is_proposed_again_after_an_abort(
+    sim: Sim, monkeypatch: pytest.MonkeyPatch, shares_noise: bool, jobs: list[int]
+) -> None:
+    monkeypatch.setattr(TaskSpec, "shares_noise", shares_noise)
+    for number, outcome in enumerate([Phase.ABORTED, Phase.ABORTED, Phase.REJECTED, Phase.REJECTED], 1):
+        assert isinstance(send(sim, train_request(round=number)), TrainReply)
+        sim.play_until(outcome)
+        sim.request()
+        sim.advance()
+
+    assert [job.round_number for job in first_proposer(sim).inner.received] == jobs
 
 
 def test_a_vote_scales_harm_by_the_position_in_the_schedule(

@@ -232,9 +232,11 @@ def test_a_language_model_gets_noise_unless_the_author_opts_out(language: dict[s
     rows, messages = [{"mrn": n, "text": f"{n}?", "label": "ab"[n % 2]} for n in range(40)], list[str]()
     assert "privacy" not in draft(rows, private=False, warn=messages.append, **language).settings
     assert WAIVER_NOTICE in "".join(messages)
-    for options, is_frozen in (({}, True), ({"blocks": 1}, False)):
-        spec = Draft.parse(draft(rows, private=None, **options, **language).settings).to_spec()
+    for options, is_frozen in (({"private": None}, True), ({"private": True, "blocks": 1}, False)):
+        spec = Draft.parse(draft(rows, **options, **language).settings).to_spec()
         assert (spec.privacy.epsilon, spec.shares_noise, spec.is_calibrated) == (8, True, True)
         assert spec.adapter.freeze_a == is_frozen
+    with pytest.raises(InvalidInputError, match="--no-private"):
+        draft(rows, private=None, blocks=1, **language)
     with pytest.raises(InvalidInputError, match="conflicts"):
         draft(rows, private=False, epsilon=3, **language)
