@@ -80,7 +80,7 @@ def _play(scenario: Scenario, folder: Path, results: _Results) -> None:
         own.add_adapter(_TUNED_CENTRAL, spec.manifest.encode(tuned))
         found = own.evaluate(test, intervals=False)
         default = {_DEFAULT: found.models[own.default_adapter]}
-        results.sites.append(found.model_copy(update={"models": found.models | default}))
+        results.sites.append(found := found.model_copy(update={"models": found.models | default}))
         losses = ", ".join(f"{model} {found.models[model][LOSS].value:.3f}" for model in _MODELS)
         sys.stderr.write(
             f"seed {scenario.seed}, {final} of {len(rounds)} rounds final, {name}: loss {losses}\n"
