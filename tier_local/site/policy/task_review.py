@@ -222,13 +222,20 @@ def find_risks(spec: TaskSpec, policy: Policy) -> list[Risk]:
     risks = [Risk("refused_by_policy", f"Your site will refuse it: {each.detail}.") for each in refusals]
     if spec.privacy is not None:
         # Its guarantee holds whatever the other settings are.
-        return [*risks, *_privacy_risks(spec.privacy)]
+        return [*risks, *_privacy_risks(spec.privacy), *_kind_risks(spec)]
     no_noise = Risk(
         "no_noise",
         "The task adds no noise, so it runs only on a data set for which you have waived differential "
         "privacy. Your network's server, and others, may then be able to recover single records.",
     )
-    return [*risks, *_training_risks(spec), *_adapter_risks(spec), *_data_risks(spec), no_noise]
+    return [
+        *risks,
+        *_training_risks(spec),
+        *_adapter_risks(spec),
+        *_kind_risks(spec),
+        *_data_risks(spec),
+        no_noise,
+    ]
 
 
 def _privacy_risks(privacy: DifferentialPrivacy) -> Iterator[Risk]:
@@ -360,15 +367,18 @@ def _adapter_risks(spec: TaskSpec) -> Iterator[Risk]:
         )
 
 
-def _data_risks(spec: TaskSpec) -> Iterator[Risk]:
-    data = spec.data
-    if not is_builtin_kind(data.kind):
+def _kind_risks(spec: TaskSpec) -> Iterator[Risk]:
+    if not is_builtin_kind(spec.data.kind):
         yield Risk(
             "custom_kind",
-            f"The kind {data.kind} is not Collegium's. Its code sees your records and decides what "
+            f"The kind {spec.data.kind} is not Collegium's. Its code sees your records and decides what "
             "updates and votes contain. Any ε holds only if it treats each patient alone. It runs in a "
             "sandbox, and only after you have approved its plugin.",
         )
+
+
+def _data_risks(spec: TaskSpec) -> Iterator[Risk]:
+    data = spec.data
     if data.max_tokens is not None and data.max_tokens < MIN_MAX_TOKENS:
         yield Risk(
             "short_records",

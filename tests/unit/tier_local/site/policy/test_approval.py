@@ -14,7 +14,9 @@ from collegium.common.cli.output import CommandError
 from collegium.common.system.files import partial_path
 from contracts.protocol.terms import MAX_ROUNDS, format_unix_time
 from contracts.task import TaskSpec
-from tests.support.local_policies import GRANT, make_private, policy_fields
+from contracts.task.data import ModuleData
+from contracts.task.privacy import DifferentialPrivacy
+from tests.support.local_policies import GRANT, PRIVACY, make_private, policy_fields
 from tests.support.replies import decode_failure, decode_refusal_rule
 from tests.support.site_requests import build_request
 from tests.support.task_specs import task_spec
@@ -351,6 +353,14 @@ def test_settings_that_expose_records_get_a_warning(
     risks = find_risks(spec, read_policy(hospital.policy_file))
     assert [risk.code for risk in risks] == [*codes, "no_noise"]
     assert describe_task(spec)
+
+
+def test_a_private_task_warns_that_epsilon_trusts_a_plugins_kind(hospital: HospitalSettings) -> None:
+    private = SPEC.model_copy(update={"privacy": DifferentialPrivacy.model_validate(PRIVACY)})
+    plugin = private.model_copy(update={"data": ModuleData(kind="other", target="label")})
+    policy = read_policy(hospital.policy_file)
+    codes = [{risk.code for risk in find_risks(each, policy)} for each in (private, plugin)]
+    assert codes[1] - codes[0] == {"custom_kind"}
 
 
 def test_a_specs_text_cannot_control_or_flood_the_terminal() -> None:
