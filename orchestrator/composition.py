@@ -95,7 +95,7 @@ def build_services(
         AuditSelfCheck(database, clock),
         deployment,
         EnrolmentService(database, deployment, clock, signatures, actions),
-        ValidationService(database, clock),
+        ValidationService(database, artifacts, clock),
         IdempotencyService(database, clock),
     )
 

@@ -13,7 +13,9 @@ from collegium.study.plots import CurvePlots, Forest
 from contracts.api.statistics import MAX_FEATURES
 from contracts.task import TaskSpec
 from contracts.task.data import get_label_shares, predicts_risk
+from contracts.task.tags import MAX_Z_SCORE
 from contracts.validation.estimates import Z_95
+from contracts.validation.precision import MAX_WIDTH
 from contracts.validation.results import Validation
 from contracts.validation.risks import MAIN_THRESHOLDS, MIN_EVENTS
 
@@ -55,6 +57,7 @@ class Study:
         missing_networks: The networks that took part in the task, but have not validated the model.
         epsilon_spent: By network, the highest ε that one of its hospitals reports to have spent.
         warnings: What readers must know first, such as relaxed rules or withdrawn consent.
+        coefficients: The rows of a linear model's `coefficients.csv`, if they are known.
     """
 
     spec: TaskSpec
@@ -65,6 +68,7 @@ class Study:
     missing_networks: Sequence[str] = ()
     epsilon_spent: Mapping[str, float] = field(default_factory=dict)
     warnings: Sequence[str] = ()
+    coefficients: Sequence[Mapping[str, object]] = ()
 
     def render(self) -> str:
         """Return the report as an HTML document without scripts or links to other files."""
@@ -78,6 +82,7 @@ class Study:
             label_shares=get_label_shares(data),
             settings=self._list_settings(),
             characteristics=self._list_characteristics(),
+            parts=self._list_parts(),
             noise_floor=excess,
             shortfall=shortfall,
             plots=curves and CurvePlots(curves, _format_number),
@@ -99,41 +104,73 @@ class Study:
             if values
         }
 
-    def _estimate_count_errors(self) -> tuple[int, int]:
+    def _estimate_count_errors(self, feature: str | None = None) -> tuple[int, int]:
         """Return by how much a count of the cohort can be too high, and too low. Noise rarely exceeds it."""
         if (cohort := self.validation.cohort) is None:
             return 0, 0
         if (privacy := self.spec.privacy) is None:
             return 0, cohort.max_rounding_error
-        std = privacy.compute_statistics_std(len(cohort.features))
+        main_std, feature_std = privacy.compute_statistics_stds(len(cohort.features))
+        std = main_std if feature in (None, self.spec.data.event) else feature_std
         margin = Z_95 * std * math.sqrt(cohort.sites)
         # Sites report no negative count, which adds up to 0.4 σ to the mean of each.
         return math.ceil(0.4 * std * cohort.sites + margin), math.ceil(margin)
 
+    def _list_parts(self) -> dict[str, str]:
+        """Return the sizes of the cohort's parts, and any known `events` outside the test part."""
+        if (cohort := self.validation.cohort) is None:
+            return {}
+        data, overall = self.spec.data, self.validation.overall
+        excess, shortfall = self._estimate_count_errors()
+        is_complete = cohort.sites == self.validation.sites
+
+        def format_size(count: int, terms: int = 1) -> str:
+            margin = shortfall * math.sqrt(terms) if self.spec.privacy else 0
+            return _format_range(max(0, count - margin), max(0, count + margin))
+
+        # A validation counts the test patients with much less noise.
+        is_tested = self.spec.privacy is not None and is_complete
+        test = overall.patients if is_tested else cohort.test_records
+        parts = {
+            "training": format_size(cohort.records - cohort.heldout_records - test, 2 if is_tested else 3),
+            "heldout": format_size(cohort.heldout_records),
+            "test": f"≈{_format_number(test)}" if is_tested else format_size(test),
+        }
+        if is_complete and data.labels and overall.events is not None and data.labels[-1] in cohort.labels:
+            events = cohort.labels[data.labels[-1]] - overall.events
+            parts["events"] = _format_range(max(0, events - excess), max(0, events + shortfall))
+        return parts
+
     def _list_characteristics(self) -> list[tuple[str | None, list[tuple[str, str, str]]]]:
         """Return the occupied bins of the labels, whose name is None, and of each feature.
 
-        Counts and percentages are ranges, because any single number would be biased for rare values.
+        Counts and percentages are ranges, because any single number would be biased for rare values. A table
+        has no rows if noise makes those ranges wider than its average count.
         """
         if (cohort := self.validation.cohort) is None:
             return []
         excess, shortfall = self._estimate_count_errors()
         min_total, max_total = max(1, cohort.records - excess), max(1, cohort.records + shortfall)
 
-        def build_row(text: str, *counts: int) -> tuple[str, str, str]:
+        def build_row(feature: str | None, text: str, *counts: int) -> tuple[str, str, str]:
+            excess, shortfall = self._estimate_count_errors(feature)
             low, high = max(0, sum(counts) - excess * len(counts)), sum(counts) + shortfall * len(counts)
             shares = min(100, 100 * low / max_total), min(100, 100 * high / min_total)
             return text, _format_range(low, high), _format_range(*shares, decimals=1)
 
-        tables = []
+        tables: list[tuple[str | None, list[tuple[str, str, str]]]] = []
         for name, counts in ((None, cohort.labels), *islice(cohort.features.items(), MAX_FEATURES)):
-            bins, rest = [each for each in counts.items() if each[1]], []
+            if self.spec.privacy and sum(self._estimate_count_errors(name)) * len(counts) > cohort.records:
+                tables.append((name, []))
+                continue
+            # A noisy 0 says no more than another noisy count.
+            bins, rest = [each for each in counts.items() if each[1] or self.spec.privacy], []
             if len(bins) > _MAX_BINS:
                 bins.sort(key=lambda each: -each[1])
                 bins, rare = bins[: _MAX_BINS - 1], [count for _, count in bins[_MAX_BINS - 1 :]]
-                rest = [build_row(f"{len(rare)} rarer values", *rare)]
+                rest = [build_row(name, f"{len(rare)} rarer values", *rare)]
             if bins:
-                tables.append((name, [build_row(*each) for each in bins] + rest))
+                tables.append((name, [build_row(name, *each) for each in bins] + rest))
         return tables
 
 
@@ -154,5 +191,11 @@ def _load_template() -> Template:
         trim_blocks=True,
         lstrip_blocks=True,
     )
-    environment.globals.update(number=_format_number, METRICS=_METRICS, MIN_EVENTS=MIN_EVENTS)
+    environment.globals.update(
+        number=_format_number,
+        METRICS=_METRICS,
+        MIN_EVENTS=MIN_EVENTS,
+        MAX_WIDTH=MAX_WIDTH,
+        MAX_Z_SCORE=MAX_Z_SCORE,
+    )
     return environment.get_template("report.html")

@@ -57,12 +57,13 @@ class ReportResponse(ResponseModel):
 
 
 class MetricResponse(ResponseModel):
-    """A metric such as `rmse` or `auroc`, with its 95% confidence interval."""
+    """A metric such as `rmse` or `auroc`, with its 95% interval, and whether it carries privacy noise."""
 
     name: str
     value: float
     low: float
     high: float
+    has_noise: bool = False
 
 
 class ValidationSummaryResponse(ResponseModel):

@@ -35,6 +35,8 @@ TrainerRole = Literal[
 ]
 
 LANGUAGE_KINDS = ("chat", "choices", "text")
+TEST_SHARES = (0.1, 0.2, 0.3, 0.4, 0.5)
+"""Whole tenths, so that the test parts of two tasks cannot differ by a chosen few patients."""
 
 
 class _Data(SpecModel):
@@ -48,6 +50,7 @@ class _Data(SpecModel):
             the sites' ``examples``, or each label's share. See ADR 0103.
         min_stratum_records: A loss that weighs strata equally ignores one with fewer records.
         max_vote_examples: Held-out examples that a site evaluates in a vote; None means all of them.
+        test_share: The share of a hospital's patients that registration sets aside for testing.
         trainer_types: The type in which a plugin's trainer gets a column, even if a site stores it as text.
     """
 
@@ -55,6 +58,7 @@ class _Data(SpecModel):
     stratum_weights: StratumWeights | LabelShares = "equal"
     min_stratum_records: Annotated[int, Field(ge=1, le=10_000)] = 1
     max_vote_examples: Annotated[int, Field(ge=1, le=10_000_000)] | None = None
+    test_share: float = Field(TEST_SHARES[0], json_schema_extra={"enum": list(TEST_SHARES)})
     trainer_types: dict[ShortName, ColumnType] = Field(default={}, max_length=2001)
     layout_keys: ClassVar[tuple[str, ...]] = ()
     """The keys in which two tasks must agree to exchange adapters."""
@@ -68,6 +72,13 @@ class _Data(SpecModel):
     def loss_weights(self) -> StratumWeights:
         """Whether strata or examples weigh the same in training and votes. Labels get offsets instead."""
         return "examples"
+
+    @field_validator("test_share")
+    @classmethod
+    def _check_test_share(cls, share: float) -> float:
+        if share not in TEST_SHARES:
+            raise ValueError(f"must be one of {', '.join(map(str, TEST_SHARES))}")
+        return share
 
     @model_validator(mode="after")
     def _check_shares(self) -> Self:
@@ -385,6 +396,14 @@ def get_strata(data: Data) -> tuple[str, ...]:
 def predicts_risk(data: Data) -> bool:
     """Return whether a task has two labels, so that its model gives the risk of the second."""
     return len(data.labels or ()) == 2
+
+
+def list_metrics(data: Data) -> tuple[str, ...]:
+    """Return the sums that a validation reports, the main one first. A plugin's kind may add its own."""
+    if data.labels:
+        return ("auroc",) if predicts_risk(data) else ("accuracy", "loss_nats")
+    label_sets = ("f1",) if isinstance(data, ChatData) and data.multi_label else ()
+    return (*label_sets, *data.tags.metrics, "loss_nats")
 
 
 def get_label_shares(data: Data) -> tuple[float, ...] | None:

@@ -71,6 +71,7 @@ _COMMENTS = {
     "data.template": '"plain" joins the messages, for a model without a usable chat template',
     "data.max_tokens": "longer sequences need more memory",
     "data.stratum_weights": "probabilities hold for this mix; correct it if the sample is untypical",
+    "data.test_share": "of the patients, for the validation; a study larger than the sample may need less",
     "data.dictionary": 'hospitals must match this; add each unit = "…", and narrow the ranges',
     "adapter.rank": "of LoRA; a higher one has more capacity and a larger file",
     "adapter.trainable_token_indices": "added tokens that the base model has not learnt",

@@ -74,7 +74,11 @@ class DifferentialPrivacy(SpecModel):
         share = self.max_validations / (self.max_votes + self.max_validations)
         return self.vote_noise_multiplier * math.sqrt(share)
 
-    def compute_statistics_std(self, features: int) -> float:
-        """Return the standard deviation of the noise on a site's counts, given the number of features."""
-        # A record adds 1 to the total, to that of its part, to its label, and to one bin of each feature.
-        return self.statistics_noise_multiplier * math.sqrt(3 + features)
+    def compute_statistics_stds(self, features: int) -> tuple[float, float]:
+        """Return the noise on a site's counts of patients and outcomes, and on those of each feature's bins.
+
+        A record adds 1 to the total, to that of its part, to its outcome, and to one bin of each feature. The
+        first three get at least half of the budget, however many features there are.
+        """
+        std = self.statistics_noise_multiplier * math.sqrt(3 + min(features, 3))
+        return std, std * math.sqrt(max(1, features / 3))

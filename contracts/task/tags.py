@@ -4,6 +4,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Literal
 
+MAX_Z_SCORE = 10.0
+"""A tabular model clips its standardized inputs to this, which limits the effect of a typing error."""
+
 RecordFormat = Literal["conversation", "labelled-text", "note", "columns"]
 
 
@@ -21,6 +24,7 @@ class Tags:
         freezes_base_model: The method `full` trains only a new head.
         peft_task_type: The `task_type` with which PEFT loads an adapter.
         score_step: The fraction of a proposal's update that voters add to the parent to score it (ADR 0104).
+        metrics: Without labels, the sums that a validation reports besides the loss, the main one first.
     """
 
     record_format: RecordFormat = "columns"
@@ -32,6 +36,7 @@ class Tags:
     freezes_base_model: bool = False
     peft_task_type: str | None = None
     score_step: float = 0.25
+    metrics: tuple[str, ...] = ()
 
     @property
     def has_prompts(self) -> bool:
@@ -44,17 +49,19 @@ _SMALL_MLP = Tags(score_step=1.0)
 _TABULAR = replace(_SMALL_MLP, is_tabular=True)
 _CAUSAL_LM = Tags(generates_text=True, stores_deltas=True, peft_task_type="CAUSAL_LM")
 BUILTIN_TAGS: Mapping[str, Tags] = {
-    "chat": replace(_CAUSAL_LM, record_format="conversation", learns_free_text=True),
+    "chat": replace(
+        _CAUSAL_LM, record_format="conversation", learns_free_text=True, metrics=("chrf", "exact_match")
+    ),
     "choices": replace(_CAUSAL_LM, record_format="labelled-text"),
     "text": replace(_CAUSAL_LM, record_format="note", learns_free_text=True),
     "embedding-classification": Tags(freezes_base_model=True),
-    "forecasting": _SMALL_MLP,
+    "forecasting": replace(_SMALL_MLP, metrics=("mse", "mae")),
     "image-classification": Tags(),
     "tabular-classification": _TABULAR,
-    "tabular-regression": _TABULAR,
-    "tabular-survival": replace(_TABULAR, has_censoring=True),
+    "tabular-regression": replace(_TABULAR, metrics=("mse", "mae")),
+    "tabular-survival": replace(_TABULAR, has_censoring=True, metrics=("c_index", "oe_ratio")),
     "text-classification": Tags(peft_task_type="SEQ_CLS"),
-    "token-classification": Tags(peft_task_type="TOKEN_CLS"),
+    "token-classification": Tags(peft_task_type="TOKEN_CLS", metrics=("f1",)),
 }
 """The kinds that every site has."""
 

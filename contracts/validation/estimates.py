@@ -60,5 +60,22 @@ class Estimate(ResponseModel):
         low, high = wilson(value * (trials := max(trials, 1e-9)), trials)
         return cls(value=value, low=min(low, value), high=max(high, value))
 
+    @classmethod
+    def from_quotient(
+        cls, numerator: float, denominator: float, variance: tuple[float, float, float]
+    ) -> Self:
+        """Return Fieller's interval (JRSS B 16, 1954): each r where `numerator - r × denominator` may be 0.
+
+        Args:
+            numerator: An estimate.
+            denominator: Another. It must exceed `Z_95 × √c`, or the interval would have no ends.
+            variance: The terms (a, b, c) of that difference's variance, a + b r + c r².
+        """
+        value = numerator / denominator
+        a, b, c = (Z_95**2 * each / denominator**2 for each in variance)
+        middle = (value + b / 2) / (1 - c)
+        half_width = math.sqrt(max(0, middle**2 - (value**2 - a) / (1 - c)))
+        return cls(value=value, low=min(value, middle - half_width), high=max(value, middle + half_width))
+
     def __format__(self, spec: str) -> str:
         return f"{self.value:{spec}} [{self.low:{spec}}, {self.high:{spec}}]"

@@ -2,7 +2,7 @@
 
 import math
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Self
 
 from pydantic import Field, model_validator
@@ -11,7 +11,9 @@ from contracts.api.base import ResponseModel
 from contracts.api.statistics import DatasetStatistics, Exclusion
 from contracts.digests import Digest
 from contracts.sanitize import sanitize_line
+from contracts.task.data import Data
 from contracts.validation.estimates import Z_95, Estimate
+from contracts.validation.precision import find_imprecise_metrics
 from contracts.validation.risks import RiskCurves, RiskTable
 from contracts.validation.statistics import (
     Absence,
@@ -24,7 +26,7 @@ from contracts.validation.statistics import (
 VALIDATION_FILE = "validation.json"
 """Holds a `Validation` in the folder of a run, or of a download from a hub."""
 
-_PROPORTIONS = ("c_index", "accuracy", "f1", "exact_match")
+_LIMITS = {"c_index": 1, "accuracy": 1, "f1": 1, "exact_match": 1, "chrf": 100}
 _RANKS = {"c_index": -3, "accuracy": -3, "f1": -3, "mse": -2, "chrf": -1, "loss_nats": 1}
 """Sorts the metrics by importance. Others have the rank 0."""
 _MAX_PRINTED_METRICS = 5
@@ -46,12 +48,15 @@ class CohortResult(ResponseModel):
     curves: RiskCurves | None = None
 
     @classmethod
-    def compute(cls, cohort: CohortStatistics, *, is_part: bool = False) -> Self:
-        """Compute the metrics of all test patients or, with `is_part`, of some of them."""
+    def compute(cls, cohort: CohortStatistics, is_part: bool = False, withheld: Collection[str] = ()) -> Self:
+        """Compute the metrics of all test patients or, with `is_part`, of some of them.
+
+        `withheld` is the result of `find_imprecise_metrics`.
+        """
         patients, records = max(0, cohort.patients), max(0, cohort.records)
         table = RiskTable.from_statistics(cohort)
-        if not table.is_informative:
-            return cls(patients=patients, records=records, metrics=dict(_divide_sums(cohort)))
+        if "auroc" in withheld or not table.has_both_outcomes:
+            return cls(patients=patients, records=records, metrics=dict(_divide_sums(cohort, withheld)))
         return cls(
             patients=patients,
             records=records,
@@ -93,8 +98,10 @@ class CohortCounts(ResponseModel):
 class Validation(ResponseModel):
     """A model's metrics on the test patients of all networks that have reported. It prints as a table.
 
-    `external_sites` counts the `sites` that only validate. `cohort` describes all records of the hospitals
-    that it counts. Nobody can verify a report, so no prediction depends on this result.
+    `external_sites` counts the `sites` that only validate. If they are in networks of their own, `roles` has
+    the `internal` and the `external` results. With `has_noise`, every count and metric carries privacy noise.
+    `cohort` describes all records of the hospitals that it counts. Nobody can verify a report, so no
+    prediction depends on this result.
     """
 
     task_digest: Digest
@@ -102,7 +109,9 @@ class Validation(ResponseModel):
     sites: int
     external_sites: int
     absent_sites: dict[Absence, int]
+    has_noise: bool = False
     overall: CohortResult
+    roles: dict[str, CohortResult] = Field(default_factory=dict)
     networks: dict[str, NetworkResult]
     subgroups: dict[str, dict[str, CohortResult]]
     cohort: CohortCounts | None
@@ -118,44 +127,63 @@ class Validation(ResponseModel):
         return fields
 
     @classmethod
-    def combine(cls, reports: Mapping[str, NetworkValidation]) -> Self:
-        """Add up the networks' reports, given by name. Raises `ValueError` unless all are about one model."""
+    def combine(cls, reports: Mapping[str, NetworkValidation], data: Data | None = None) -> Self:
+        """Add up the networks' reports, given by name. Raises `ValueError` unless all are about one model.
+
+        `data` is that section of the task's spec, if it is known. It tells how many events to expect.
+        """
         ((task_digest, model_digest),) = {(each.task_digest, each.model_digest) for each in reports.values()}
-        total = ValidationStatistics.total([each.statistics for each in reports.values()])
+        total = ValidationStatistics.total(parts := [each.statistics for each in reports.values()])
         cohorts = [each.cohort for each in reports.values() if each.cohort is not None]
 
-        def compute_all(groups: Mapping[str, CohortStatistics]) -> dict[str, CohortResult]:
-            return {name: CohortResult.compute(each, is_part=True) for name, each in groups.items()}
+        def compute(cohort: CohortStatistics, sites: int, *, is_part: bool = True) -> CohortResult:
+            return CohortResult.compute(cohort, is_part, find_imprecise_metrics(data, cohort, sites))
 
+        def compute_all(groups: Mapping[str, CohortStatistics], sites: int) -> dict[str, CohortResult]:
+            return {name: compute(each, sites) for name, each in groups.items()}
+
+        roles = {
+            "internal": [each for each in parts if not each.external_sites],
+            "external": [each for each in parts if each.external_sites == each.sites > 0],
+        }
+        # A network reports one sum, even if only some of its hospitals trained.
+        is_separable = all(roles.values()) and sum(map(len, roles.values())) == len(parts)
+        totals = {name: ValidationStatistics.total(each) for name, each in roles.items() if is_separable}
         return cls(
             task_digest=task_digest,
             model_digest=model_digest,
             sites=total.sites,
             external_sites=total.external_sites,
             absent_sites=sum((Counter(each.absent_sites) for each in reports.values()), Counter()),
-            overall=CohortResult.compute(total.test),
+            has_noise=total.test.has_noise,
+            overall=compute(total.test, total.sites, is_part=False),
+            roles={name: compute(each.test, each.sites) for name, each in totals.items()},
             networks={
                 name: NetworkResult(
                     sites=each.statistics.sites,
                     external_sites=each.statistics.external_sites,
                     absent_sites=each.absent_sites,
-                    result=CohortResult.compute(each.statistics.test, is_part=True),
-                    hospitals=compute_all(each.hospitals),
+                    result=compute(each.statistics.test, each.statistics.sites),
+                    hospitals=compute_all(each.hospitals, 1),
                 )
                 for name, each in reports.items()
             },
-            subgroups={column: compute_all(groups) for column, groups in total.subgroups.items()},
+            subgroups={
+                column: compute_all(groups, total.sites) for column, groups in total.subgroups.items()
+            },
             cohort=CohortCounts.from_source(DatasetStatistics.total(cohorts)) if cohorts else None,
         )
 
     def __str__(self) -> str:
         metrics = list(self.overall.metrics)[:_MAX_PRINTED_METRICS]
-        rows = [["", "test patients", *metrics]]
+        rows, mark = [["", "test patients", *metrics]], "~" if self.has_noise else ""
         for name, result in self._list_cohorts():
-            values = (f"{result.metrics[each]:.3f}" if each in result.metrics else "-" for each in metrics)
-            rows.append([name, f"{result.patients:,}", *values])
+            values = (
+                f"{mark}{result.metrics[each]:.3f}" if each in result.metrics else "-" for each in metrics
+            )
+            rows.append([name, f"{mark}{result.patients:,}", *values])
         if baselines := self.overall.baselines:
-            values = (f"{baselines[each]:.3f}" if each in baselines else "" for each in metrics)
+            values = (f"{mark}{baselines[each]:.3f}" if each in baselines else "" for each in metrics)
             rows.append(["baseline: the prevalence", "", *values])
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
         lines = ("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
@@ -165,6 +193,7 @@ class Validation(ResponseModel):
 
     def _list_cohorts(self) -> Iterator[tuple[str, CohortResult]]:
         yield "overall", self.overall
+        yield from ((f"  {role} validation", each) for role, each in self.roles.items())
         for name, network in self.networks.items():
             yield sanitize_line(name), network.result
             yield from ((f"  {sanitize_line(site)}", each) for site, each in network.hospitals.items())
@@ -176,34 +205,35 @@ class Validation(ResponseModel):
         for name, network in self.networks.items():
             for reason, count in network.absent_sites.items():
                 yield f"not included: {count} hospital(s) of {sanitize_line(name)} ({reason})"
+        if self.has_noise:
+            yield "~: with privacy noise, which the intervals include"
         if not self.overall.metrics:
             yield "too few test patients or events for any metric: add hospitals that only validate"
         elif not all(each.metrics for _, each in self._list_cohorts()):
             yield "-: too few patients or events for a value of its own; they count in the overall ones"
 
 
-def _divide_sums(cohort: CohortStatistics) -> Iterator[tuple[str, Estimate]]:
-    for name in sorted(cohort.metrics, key=lambda name: (_RANKS.get(name, 0), name)):
-        sums = cohort.metrics[name]
-        if sums.denominator >= 1 + Z_95 * math.sqrt(sums.denominator_variance):
-            yield "rmse" if name == "mse" else name, _divide(name, sums, cohort.design_effect)
+def _divide_sums(cohort: CohortStatistics, withheld: Collection[str]) -> Iterator[tuple[str, Estimate]]:
+    for name in sorted(cohort.metrics.keys() - withheld, key=lambda name: (_RANKS.get(name, 0), name)):
+        if estimate := _divide(name, cohort.metrics[name], cohort.design_effect):
+            yield "rmse" if name == "mse" else name, estimate
 
 
-def _divide(name: str, sums: MetricSums, design_effect: float) -> Estimate:
-    value, trials = max(0.0, sums.numerator / sums.denominator), sums.denominator / design_effect
-    noise = (sums.numerator_variance + value**2 * sums.denominator_variance) / sums.denominator**2
-    if name in _PROPORTIONS:
-        return Estimate.from_proportion(
-            value, math.sqrt(max(0, value * (1 - value)) / trials + noise), trials
-        )
-    if name == "oe_ratio":
-        # The events are a Poisson count, whose variance is not 0 even if none was observed.
-        variance = max(1, sums.numerator) / sums.denominator
+def _divide(name: str, sums: MetricSums, design_effect: float) -> Estimate | None:
+    """Return a ratio with Fieller's interval; None if the sums leave it without a possible value."""
+    size, limit = sums.denominator, _LIMITS.get(name, math.inf)
+    if size < 1 + Z_95 * math.sqrt(sums.denominator_variance) or (sums.numerator < 0 and limit == math.inf):
+        return None
+    constant, linear, quadratic = sums.numerator_variance, 0.0, sums.denominator_variance
+    # The variance of a count follows from the ratio under test, as in Wilson's interval, so it is never 0.
+    if limit == 1:
+        linear, quadratic = design_effect * size, quadratic - design_effect * size
+    elif name == "oe_ratio":
+        linear = design_effect * size
     else:
-        variance = max(0, sums.squares / sums.denominator - value**2)
-    mean, power = (
-        Estimate.from_normal(value, math.sqrt(variance / trials + noise)),
-        0.5 if name == "mse" else 1,
+        constant += design_effect * max(0, sums.squares - sums.numerator**2 / size)
+    found = Estimate.from_quotient(
+        min(max(0, sums.numerator), limit * size), size, (constant, linear, quadratic)
     )
-    limit = 100 if name == "chrf" else math.inf
-    return Estimate(**{key: min(limit, max(0, each)) ** power for key, each in mean})
+    power = 0.5 if name == "mse" else 1
+    return Estimate(**{key: min(limit, max(0, each)) ** power for key, each in found})

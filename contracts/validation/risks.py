@@ -75,7 +75,7 @@ class RiskCurves(ResponseModel):
 
 @dataclass(frozen=True, eq=False)
 class RiskTable:
-    """Outcomes by predicted risk. Metrics and curves require `is_informative`.
+    """Outcomes by predicted risk. Metrics and curves require `has_both_outcomes`.
 
     Attributes:
         log_odds_CQ: The points over which each bin's records are spread.
@@ -116,11 +116,10 @@ class RiskTable:
         return self.events + float(self.non_events_C.sum())
 
     @property
-    def is_informative(self) -> bool:
-        """Whether there are `MIN_EVENTS` events and non-events, beyond what noise could explain."""
-        # Three standard deviations, because a report has many cohorts, of which the luckiest would show.
-        noise = 3 * math.sqrt(self.noise_variance * len(self.events_C))
-        return min(self.events, self.records - self.events) >= MIN_EVENTS + noise
+    def has_both_outcomes(self) -> bool:
+        """Whether there are `MIN_EVENTS` events and non-events, and neither count's interval includes 0."""
+        noise = Z_95 * math.sqrt(self.noise_variance * len(self.events_C))
+        return min(self.events, self.records - self.events) >= max(MIN_EVENTS, noise)
 
     def recalibrate(self, recalibration: Recalibration) -> Self:
         """Return the table of the recalibrated model."""
@@ -133,7 +132,7 @@ class RiskTable:
         is dropped, and a larger one is shrunk (the non-negative garrote, Breiman 1995). The table must come
         from individual records, because the error of binning is ignored.
         """
-        if not self.is_informative:
+        if not self.has_both_outcomes:
             return Recalibration()
         slope, center = 1.0, math.log(self.events / (self.records - self.events))
         if self._slope is not None:

@@ -15,10 +15,17 @@ from pydantic import BaseModel, ConfigDict, Field, model_validator
 from contracts.api.base import Name, StrictInteger
 from contracts.api.statistics import DatasetStatistics
 from contracts.digests import Digest
+from contracts.task.data import Data, get_label_shares, predicts_risk
 
 MAX_LOG_ODDS = 16.0
 MAX_RISK_BINS = 200
 LOG_ODDS_DECIMALS = 2
+MAX_GENERATED = 32
+"""The records of a site for which a language model writes a completion."""
+_PRIVATE_EDGES = (-6, -4, -3, -2.2, -1.5, -0.9, -0.3, 0.3, 0.9, 1.5, 2.2, 3, 4, 6)
+"""In log odds, around the task's public prevalence. The outer bins also take what lies beyond them."""
+_WIDE_EDGES = (-10, -8, -6.5, -5.2, *_PRIVATE_EDGES[1:-1], 5.2, 6.5, 8, 10)
+"""For a task that states no prevalence, so that either label may be rare."""
 
 MetricName = Annotated[str, Field(pattern=r"^[a-z][a-z0-9_]{0,39}$")]
 Absence = Literal["no reply", "failed", "refused"]
@@ -96,6 +103,11 @@ class CohortStatistics(_Report):
         )
 
     @property
+    def has_noise(self) -> bool:
+        """Whether the counts and sums carry privacy noise."""
+        return any([self.noise_variance, *(each.denominator_variance for each in self.metrics.values())])
+
+    @property
     def design_effect(self) -> float:
         """The factor on variances that counts each patient's records as if they were copies of one."""
         return 1 + 2 * max(0, self.record_pairs) / max(1, self.records)
@@ -150,6 +162,28 @@ class NetworkValidation(_Report):
     hospitals: Annotated[dict[Name, CohortStatistics], Field(max_length=1000), _CLOSED] = {}
     absent_sites: dict[Absence, _Sites] = {}
     cohort: DatasetStatistics | None = None
+
+
+def list_risk_edges(data: Data) -> Sequence[float]:
+    """Return the edges of a private task's fixed risk bins, in log odds."""
+    if not (shares := get_label_shares(data)):
+        return _WIDE_EDGES
+    limit = MAX_LOG_ODDS - _PRIVATE_EDGES[-1]
+    center = max(-limit, min(limit, math.log(shares[1] / shares[0])))
+    return [center + each for each in _PRIVATE_EDGES]
+
+
+def compute_noise_stds(data: Data, noise_multiplier: float, scores: int) -> tuple[float, float]:
+    """Return the noise on a site's counts of all its test patients, and on those of a subgroup.
+
+    The totals get half of the budget, and the subgroup columns share the rest. A patient adds 1 to one count
+    of a risk model. Otherwise they add up to 1 to the patients and, in units of its limit, to three sums for
+    each of the `scores`.
+    """
+    std = noise_multiplier * (1 if predicts_risk(data) else math.sqrt(1 + 3 * scores))
+    # A new patient can take the place of one in another subgroup among those who get a completion.
+    affected_groups = len(data.list_subgroups()) * (2 if data.tags.learns_free_text else 1)
+    return std * math.sqrt(2 if affected_groups else 1), std * math.sqrt(2 * affected_groups)
 
 
 def merge_bins(bins: Sequence[RiskBin]) -> tuple[RiskBin, ...]:

@@ -1,7 +1,7 @@
 """A task and the hospitals that take part in it. `in_process` and `deployed` play its rounds."""
 
 from collections import Counter
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Self
@@ -10,13 +10,22 @@ from collegium.task_folder import BuiltTask
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Standing
 from contracts.task.parent import Parent, read_parent
+from contracts.validation.precision import PLANNED_WIDTH, describe_precision, estimate_precision
 from deploy.consortium.layout import RunLayout
 from deploy.consortium.partition import DataFolders
 from deploy.consortium.relaxed_rules import list_relaxed_policy, list_relaxed_terms
 from tier_local.common.errors import InvalidInputError
 from tier_local.common.files import mmap_copy
 from tier_local.common.network import Network
-from tier_local.learning.data.records import HELDOUT_FILE, TEST_FILE, TRAINING_FILE, count_lines, read_records
+from tier_local.learning.data.records import (
+    HELDOUT_FILE,
+    RECORD_FILES,
+    TEST_FILE,
+    TRAINING_FILE,
+    count_lines,
+    read_records,
+    read_records_by_line,
+)
 from tier_local.site.policy.schema import VALIDATION_USES, Policy, read_policy
 from tier_local.site.simulated import (
     DEFAULT_APPROVAL,
@@ -41,7 +50,8 @@ class RoundResult:
         votes_micronats: The scores, by voter and then by proposer.
         improvement_micronats: The median attested improvement; 0 unless the round is final.
         is_stagnant: Whether the round counts towards early stopping.
-        losses_before_nats: Each honest voter's validation loss of the parent. Deployed nodes publish none.
+        losses_before_nats: Each honest voter's validation loss of the parent. Deployed nodes publish none,
+            and with differential privacy it would be mostly noise.
         losses_after_nats: The same for `model`.
     """
 
@@ -156,6 +166,20 @@ class Consortium:
         policy, *_ = self.read_policies(next(iter(self.networks))).values()
         return describe_simulated_consent(policy, self.task.spec)
 
+    def describe_precision(self) -> str:
+        """Say what the validation can be expected to report, as a warning if that may be nothing."""
+        spec, tested, patients = self.task.spec, 0, 0
+        for network, folders in self.data_folders.items():
+            for site, folder in folders.items():
+                everyone = _count_patients(folder / name for name in RECORD_FILES)
+                if site in self.training_folders.get(network, ()):
+                    tested, patients = tested + _count_patients([folder / TEST_FILE]), patients + everyone
+                else:
+                    tested += everyone
+        hospitals = sum(map(len, self.data_folders.values()))
+        level = "" if estimate_precision(spec, tested, hospitals).is_within(PLANNED_WIDTH) else "warning: "
+        return f"{level}the validation will have {describe_precision(spec, tested, hospitals, patients)}"
+
     def list_relaxed_rules(self) -> list[str]:
         """Describe where the terms or any hospital's policy file are weaker than the defaults."""
         rules = list_relaxed_terms(self.task.spec, self.task.terms, len(self.training_folders))
@@ -221,3 +245,10 @@ class Consortium:
         if spec.data.loss_weights == "equal" and max(strata.values()) < spec.data.min_stratum_records:
             return f"its network holds out no stratum with {spec.data.min_stratum_records} records for a vote"
         return None
+
+
+def _count_patients(files: Iterable[Path]) -> int:
+    """Count the patients in those files that have any. A record that names none counts as one."""
+    usable = (file for file in files if file.exists() and file.stat().st_size)
+    records = (each for file in usable for each in read_records_by_line(file, lambda _: None).values())
+    return len({each.patient or each.identity for each in records})

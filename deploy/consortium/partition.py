@@ -10,6 +10,7 @@ from pathlib import Path
 
 import numpy as np
 
+from contracts.validation.precision import DEFAULT_NETWORKS
 from tier_local.common.errors import InvalidInputError
 from tier_local.common.network import RESERVED_SITE_NAMES, SITE_NAME_PATTERN
 from tier_local.learning.data.records import HELDOUT_FILE, TRAINING_FILE
@@ -20,7 +21,6 @@ DataFolders = Mapping[str, Mapping[str, Path]]
 Partition = Mapping[str, Mapping[str, Sequence[int]]]
 """The indices of the records, by network name and then by hospital name."""
 
-DEFAULT_NETWORKS = 3
 _MAX_NETWORKS, _MAX_HOSPITALS = 256, 100
 _MIN_SHARE = 0.25
 """The smallest network of a Dirichlet partition, relative to an even one."""

@@ -174,6 +174,8 @@ def simulate(
         )
         on_error.pop_all()
     print_status(consortium.describe_consent())
+    if validate:
+        print_status(consortium.describe_precision())
     try:
         with preloading, _start(task, consortium, malicious, deployed=deployed) as running:
             for result in running.play():

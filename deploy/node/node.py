@@ -25,7 +25,7 @@ from contracts.task import TaskSpec
 from contracts.validation.results import Validation
 from deploy.node.setup import get_members_folder, read_server_address, require_ca_folder
 from tier_global.daemon.membership import Member
-from tier_global.daemon.validation import report_validation
+from tier_global.daemon.validation import download_spec, report_validation
 from tier_global.errors import InnerJobError
 from tier_global.flower.supernode.supervisor import is_running, needs_restart
 from tier_global.node.config import NodeConfig
@@ -339,7 +339,8 @@ class NodeInstallation:
             )
         except InnerJobError as error:
             raise MachineStateError(error.detail, "not_validated") from error
-        return Validation.combine({Network.read(self.config.file).name: report})
+        spec = download_spec(self.config, task, sign_in())
+        return Validation.combine({Network.read(self.config.file).name: report}, spec.data)
 
     def _find_outage(self, found: TaskList, default_unix_s: int = 0) -> Wait | None:
         """Return the wait for this node if it has stopped updating its list of tasks."""

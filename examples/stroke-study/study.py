@@ -50,7 +50,7 @@ PREDICTORS = {
 
 
 def read_trial(file: Path, hospitals: int) -> pd.DataFrame:
-    """Return each patient's predictors, outcome, site and network.
+    """Return each patient's predictors, outcome, real hospital (`centre`), site and network.
 
     The largest `hospitals` of each training network's country train. All others are pooled into four sites.
     """
@@ -61,6 +61,7 @@ def read_trial(file: Path, hospitals: int) -> pd.DataFrame:
     )
     pooled = trial.COUNTRY.map(VALIDATING_SITES).fillna("rest-of-world")
     return trial[list(PREDICTORS)].assign(
+        centre=trial.HOSPNUM,
         patient_id=trial.index + 1,
         died=trial.ID14.map({0: "no", 1: "yes"}),
         site=("hospital-" + trial.HOSPNUM.astype(str)).where(trains, pooled),
@@ -96,6 +97,7 @@ def main() -> None:
     options = parser.parse_args()
 
     patients = read_trial(options.data, options.hospitals)
+    pooled = patients.pop("centre")[patients.network == EXTERNAL].nunique()
     training, external = patients[patients.network != EXTERNAL], patients[patients.network == EXTERNAL]
     # Each network's largest hospital consents to being named, and so do the validating sites.
     largest = training.value_counts(["network", "site"]).groupby("network").head(1).index
@@ -112,7 +114,11 @@ def main() -> None:
         threads=1,
     )
     print(run.validation)
-    print(f"wrote {run.report(options.out / 'study-report.html')}")
+    note = (
+        f"The patients are from {training.site.nunique() + pooled} hospitals. Each training site is one, "
+        f"and the {external.site.nunique()} validating site(s) pool the other {pooled}."
+    )
+    print(f"wrote {run.report(options.out / 'study-report.html', notes=[note])}")
 
 
 if __name__ == "__main__":

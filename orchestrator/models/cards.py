@@ -80,6 +80,7 @@ def _validation(card: ModelCardResponse) -> str:
     cohort = f"{summary.patients} test patients at {summary.sites} hospital(s)"
     if (metric := summary.metric) is None:
         return f"Too few patients or events for a metric: {cohort}."
+    cohort += ", with privacy noise" if metric.has_noise else ""
     return (
         f"{metric.name} {metric.value:.3f} (95 % interval {metric.low:.3f} to {metric.high:.3f}), {cohort}."
     )

@@ -42,5 +42,5 @@ def test_from_the_file_to_the_report(tmp_path: Path) -> None:
     assert validation.overall.metrics["auroc"].low > 0.6
     assert validation.subgroups.keys() == {"AGE", "SEX", "RCONSC"}
     report = (out / "study-report.html").read_text()
-    for text in (validation.model_digest, "1,500 included", "mmHg", "ODC-By"):
+    for text in (validation.model_digest, "1,500 included", "mmHg", "ODC-By", "from 4 hospitals"):
         assert text in report

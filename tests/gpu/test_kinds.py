@@ -184,7 +184,7 @@ def test_task_runs_from_its_draft_to_its_export(
     policy = {"min_group_records": 1, "share_gradients": task.spec.training.gradient_averaging}
     with expect_gpu_use():
         run = collegium.simulate(task, case.rows, policy=policy, out=tmp_path / "run", threads=1)
-    assert np.isfinite(list(run.rounds[0].losses_before_nats.values())).sum() == 3
+    assert np.isfinite(list(run.rounds[0].losses_before_nats.values())).sum() == (0 if case.is_private else 3)
     check_resuming_and_voting(run.spec, task, case, monkeypatch)
     with expect_gpu_use():
         run.evaluate(case.rows[::15], num_generated=2, intervals=False)

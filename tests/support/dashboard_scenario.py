@@ -176,7 +176,7 @@ class Scenario(MemoryConsortium):
         report = build_report(
             self.spec.digest, digest(f"aggregate {number}"), each=sum_metrics(100, **metrics)
         )
-        ValidationService(self.database, self).record(TASK, AARE, report)
+        ValidationService(self.database, self.artifacts, self).record(TASK, AARE, report)
 
 
 def visible_text(html: str) -> str:

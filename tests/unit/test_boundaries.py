@@ -40,6 +40,7 @@ PRIVACY_PATHS = (
     # These read the parameters, to state, audit or apply them.
     "deploy/node/operations/hospitals.py",
     "collegium/study/report.py",
+    "contracts/validation/precision.py",
     "orchestrator/models/service.py",
     "deploy/consortium/relaxed_rules.py",
     "tier_local/learning/evaluation/leakage_audit.py",

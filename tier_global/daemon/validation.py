@@ -88,6 +88,13 @@ def report_validation(
     return report
 
 
+def download_spec(config: NodeConfig, task: int, token: str) -> TaskSpec:
+    """Return the spec that the chain names for a task. Raises `TierGlobalError` or `HubError`."""
+    digest = connect_chain(config).task(task).terms.spec_digest
+    with TemporaryDirectory() as scratch:
+        return RoundFiles(Path(scratch), connect_hub(config, token)).spec(digest)
+
+
 def deliver_model(config: NodeConfig, backend: InnerBackend, task: int, token: str) -> None:
     """Send a finished task's model to the hospitals that still lack it.
 

@@ -28,6 +28,7 @@ from contracts.digests import digest_chunks, sha256_digest
 from contracts.job import JobKind
 from contracts.task import TaskSpec
 from contracts.task.parent import read_parent
+from contracts.validation.precision import describe_precision
 from tier_local.common.errors import InvalidInputError, PluginError, PolicyRefusalError
 from tier_local.common.files import mmap_chunks
 from tier_local.common.report import Progress
@@ -73,6 +74,7 @@ from tier_local.site.policy.egress import lock_egress_log
 from tier_local.site.policy.resources import select_permitted_device
 from tier_local.site.policy.schema import (
     ROOT_DATASET,
+    ROUND_USES,
     DatasetName,
     Grant,
     Policy,
@@ -100,6 +102,7 @@ if TYPE_CHECKING:
 
 EXPORT_FILE = "export.zip"
 _SECONDS_BETWEEN_PROGRESS = 5.0
+_EXAMPLE_PATIENTS = 1000
 _PROVENANCE_FOLDER = "dataset-checks"
 _MAX_READ_BYTES = 1 << 20
 _Model = TypeVar("_Model", bound=BaseModel)
@@ -467,6 +470,9 @@ class Hospital:
             warnings.append(Risk("more_rounds", message))
         if grant:
             description += describe_grant(spec, grant, policy)
+            if "validate" in grant.uses:
+                description.append(f"Precision:   {self._predict_precision(spec, grant)}")
+                warnings += self._find_split_risks(spec, grant)
             if grant.outside_weights:
                 accepted = " and ".join(each.replace("-", " ") for each in grant.outside_weights)
                 message = (
@@ -607,6 +613,34 @@ class Hospital:
             covered = f"all but {len(spent)} patients of earlier tasks" if spent else "every patient"
         consequence = ". Your site leaves the others out, and tells nobody" if spent else ""
         return f"suffices for {covered}{consequence}", not spent
+
+    def _predict_precision(self, spec: TaskSpec, grant: Grant) -> str:
+        """Say what a validation at this hospital could report. It does not know the others' sizes."""
+        folder = self.settings.find_datasets().get(grant.dataset)
+        records = self._open(folder).read_all() if folder else ()
+        patients, subject = len({each.patient or each.identity for each in records}), "your hospital"
+        if not patients:
+            patients, subject = _EXAMPLE_PATIENTS, f"a hospital with {_EXAMPLE_PATIENTS:,} patients"
+        if set(grant.uses).isdisjoint(ROUND_USES):
+            return f"alone, {subject} has {describe_precision(spec, patients, 1, 0)}"
+        tested = self._find_test_share(spec, grant) * patients
+        return f"alone, {subject} has {describe_precision(spec, tested, 1, patients)}"
+
+    def _find_split_risks(self, spec: TaskSpec, grant: Grant) -> list[Risk]:
+        share, planned = self._find_test_share(spec, grant), spec.data.test_share
+        if share >= planned or set(grant.uses).isdisjoint(ROUND_USES):
+            return []
+        message = (
+            f"The task plans to test on {planned:.0%} of your patients, but {grant.dataset} was registered "
+            f"with {share:.0%}. Approve it for a new data set, and register the records there."
+        )
+        return [Risk("small_test_part", message)]
+
+    def _find_test_share(self, spec: TaskSpec, grant: Grant) -> float:
+        """Return the share with which a grant's records were registered, or else the task's."""
+        folder = self.settings.find_datasets().get(grant.dataset)
+        provenance = self._read_provenance(grant.dataset, folder) if folder else None
+        return (provenance or spec).data.test_share
 
     def recover_privacy_budget(self, old_state: Path | None, later_tasks: Sequence[TaskSpec]) -> None:
         """Let a site work again after a restore, or after its egress log was damaged.

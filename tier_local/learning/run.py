@@ -82,7 +82,7 @@ class RoundSummary(BaseModel):
         outcome: The phase in which it ended; `final` if it changed the model.
         model_digest: The model after the round.
         proposals: What became of each network's proposal, such as `accepted`.
-        losses_before_nats: Each voter's validation loss before the round.
+        losses_before_nats: Each voter's validation loss before the round. Empty with differential privacy.
         losses_after_nats: The same after it.
         improvement_micronats: The improvement that the votes established, if any.
     """
@@ -528,8 +528,11 @@ class Run:
         kind.export(self.spec, tensors, options, Path(out))
         return Path(out)
 
-    def report(self, file: str | Path) -> Path:
-        """Write the validated model's study report, an HTML file organised by TRIPOD+AI; return its path."""
+    def report(self, file: str | Path, *, notes: Sequence[str] = ()) -> Path:
+        """Write the validated model's study report, an HTML file organised by TRIPOD+AI; return its path.
+
+        `notes` come first in it, such as that a site pools several hospitals.
+        """
         from collegium.study.report import Study
 
         if self.validation is None:
@@ -541,7 +544,12 @@ class Run:
             self.validation,
             rounds=sum(each.outcome == "final" for each in self.rounds) if self.rounds else None,
             is_simulation=bool(self.rounds),
-            warnings=[f"Relaxed rule: {rule}" for rule in self.relaxed_rules],
+            warnings=[*notes, *(f"Relaxed rule: {rule}" for rule in self.relaxed_rules)],
+            coefficients=(
+                self._kind.list_coefficients(self.spec, self.load_adapter(FEDERATED))
+                if self.spec.data.tags.is_tabular and FEDERATED in self.adapters
+                else ()
+            ),
         )
         make_output_folder(Path(file).parent)
         try:
@@ -562,7 +570,7 @@ class Run:
                 for network, loss in losses.items():
                     curves.setdefault(network, {}).setdefault(number, loss)
         if not curves:
-            raise InvalidInputError(f"{self.folder} records no validation losses")
+            raise InvalidInputError(f"{self.folder} records no validation losses (no private task does)")
         figure = ResultFigure((7, 3.8), self._list_relaxed_rules())
         axes = figure.add_subplot(xlabel="round", ylabel="nats")
         for network, curve in sorted(curves.items()):

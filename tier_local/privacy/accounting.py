@@ -93,6 +93,22 @@ def calibrate(settings: DifferentialPrivacy) -> DifferentialPrivacy:
     return settings.model_copy(update=noise)
 
 
+def approximate_vote_noise(settings: DifferentialPrivacy) -> DifferentialPrivacy:
+    """Set about the `vote_noise_multiplier` that `calibrate` takes seconds to find. Only for estimates."""
+
+    def cdf(x: float) -> float:
+        return math.erfc(-x / math.sqrt(2)) / 2
+
+    epsilon, low, high = settings.epsilon, 1e-3, MAX_NOISE
+    while high > 1.001 * low:
+        # The analytic Gaussian mechanism (arXiv:1805.06530).
+        std = math.sqrt(low * high)
+        delta = cdf(0.5 / std - epsilon * std) - math.exp(epsilon) * cdf(-0.5 / std - epsilon * std)
+        low, high = (low, std) if delta <= settings.delta else (std, high)
+    noise = high * math.sqrt((settings.max_votes + settings.max_validations) / (1 - _STATISTICS_SHARE))
+    return settings.model_copy(update={"vote_noise_multiplier": min(MAX_NOISE, max(MIN_NOISE, noise))})
+
+
 def _list_histories(settings: DifferentialPrivacy, usage: Usage) -> list[_History]:
     """Return the mechanisms that a training patient, and the most exposed other one, have been through."""
     training = (settings.noise_multiplier, settings.sample_rate, usage.train)

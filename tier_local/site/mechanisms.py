@@ -303,7 +303,8 @@ class _Private(Mechanism):
         }
 
     def count(self, bins: BinNames, binned: Sequence[BinnedRecord], excluded: Excluded) -> DatasetStatistics:
-        return compute_private_statistics(bins, self._strata, binned, excluded, self._settings)
+        event = self._scope.spec.data.event
+        return compute_private_statistics(bins, self._strata, binned, excluded, self._settings, event)
 
     def validate(self, kind: AnyKind, test: Cohort) -> ValidationStatistics:
         return summarize_privately(kind, test, self._settings)

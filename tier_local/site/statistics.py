@@ -87,7 +87,7 @@ def compute_statistics(
         "withdrawn": count(excluded.withdrawn),
         "unusable": count(excluded.unusable),
     }
-    return _count_cells(bins, strata, binned, count).model_copy(
+    return _count_cells(bins, strata, binned, lambda cell, _: count(cell)).model_copy(
         update={"patients": patients, "excluded": left_out, "max_rounding_error": min_cell_size - 1}
     )
 
@@ -98,13 +98,19 @@ def compute_private_statistics(
     binned: Sequence[BinnedRecord],
     excluded: Excluded,
     settings: DifferentialPrivacy,
+    event: str | None = None,
 ) -> DatasetStatistics:
-    """Count like `compute_statistics`, but one random record of each patient, and with Gaussian noise."""
+    """Count like `compute_statistics`, but one random record of each patient, and with Gaussian noise.
+
+    In a task without labels, the feature `event` is the outcome, and gets their share of the budget.
+    """
     patients = group_by_unit([each.record for each in binned], settings.unit)
     sample = [binned[index] for (index,) in sample_patients(patients, 1.0, 1)]
-    std = settings.compute_statistics_std(min(len(bins), MAX_FEATURES))
+    main_std, feature_std = settings.compute_statistics_stds(min(len(bins), MAX_FEATURES))
+    outcomes = (None, event if len(strata) == 1 else None)
 
-    def add_noise(count: int) -> int:
+    def add_noise(count: int, feature: str | None = None) -> int:
+        std = main_std if feature in outcomes else feature_std
         return max(0, round(count + float(sample_gaussian(1, std)[0])))
 
     # A patient without a usable record is in none of those counts, and in one of these.
@@ -117,7 +123,7 @@ def compute_private_statistics(
         "withdrawn": add_noise(len(withdrawn - unusable - included)),
         "unusable": add_noise(len(unusable - included)),
     }
-    counts = _count_cells(bins, strata, sample, lambda cell: add_noise(len(cell)))
+    counts = _count_cells(bins, strata, sample, lambda cell, feature: add_noise(len(cell), feature))
     return counts.model_copy(
         update={"patients": counts.records if settings.unit == "patient" else 0, "excluded": left_out}
     )
@@ -127,7 +133,7 @@ def _count_cells(
     bins: BinNames,
     strata: Sequence[str],
     binned: Sequence[BinnedRecord],
-    count: Callable[[Sequence[Record]], int],
+    count: Callable[[Sequence[Record], str | None], int],
 ) -> DatasetStatistics:
     cells: defaultdict[tuple[str | None, str], list[Record]] = defaultdict(list)
     for each in binned:
@@ -135,13 +141,13 @@ def _count_cells(
             cells[cell].append(each.record)
     return DatasetStatistics(
         sites=1,
-        records=count([each.record for each in binned]),
-        heldout_records=count([each.record for each in binned if each.is_heldout]),
-        test_records=count([each.record for each in binned if each.is_test]),
+        records=count([each.record for each in binned], None),
+        heldout_records=count([each.record for each in binned if each.is_heldout], None),
+        test_records=count([each.record for each in binned if each.is_test], None),
         patients=0,
-        labels={name: count(cells[None, name]) for name in strata if len(strata) > 1},
+        labels={name: count(cells[None, name], None) for name in strata if len(strata) > 1},
         features={
-            feature: {name: count(cells[feature, name]) for name in bins[feature]}
+            feature: {name: count(cells[feature, name], feature) for name in bins[feature]}
             for feature in islice(bins, MAX_FEATURES)
         },
     )

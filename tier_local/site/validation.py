@@ -16,15 +16,18 @@ from typing import TYPE_CHECKING
 
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
-from contracts.task.data import Data, get_label_shares, predicts_risk
+from contracts.task.data import Data, predicts_risk
 from contracts.task.privacy import DifferentialPrivacy
 from contracts.validation.statistics import (
     LOG_ODDS_DECIMALS,
+    MAX_GENERATED,
     MAX_LOG_ODDS,
     CohortStatistics,
     MetricSums,
     RiskBin,
     ValidationStatistics,
+    compute_noise_stds,
+    list_risk_edges,
     merge_bins,
 )
 from tier_local.learning.data.records import Record
@@ -39,14 +42,8 @@ if TYPE_CHECKING:
 
 MAX_RECORDS_PER_PATIENT = 8
 """So that no patient dominates a sum. A private task takes one."""
-MAX_GENERATED = 32
-"""The records of a site for which a language model writes a completion."""
 _BIN_GROWTH = 0.15
 """A bin's size relative to the records beyond it. The extreme risks matter most, and get the finest bins."""
-_PRIVATE_EDGES = (-6, -4, -3, -2.2, -1.5, -0.9, -0.3, 0.3, 0.9, 1.5, 2.2, 3, 4, 6)
-"""In log odds, around the task's public prevalence. The outer bins also take what lies beyond them."""
-_WIDE_EDGES = (-10, -8, -6.5, -5.2, *_PRIVATE_EDGES[1:-1], 5.2, 6.5, 8, 10)
-"""For a task that states no prevalence, so that either label may be rare."""
 _MAX_SCORE = 1e30
 
 
@@ -137,21 +134,17 @@ def summarize_in_groups(kind: AnyKind, test: Cohort, min_patients: int) -> Valid
 
 
 def summarize_privately(kind: AnyKind, test: Cohort, settings: DifferentialPrivacy) -> ValidationStatistics:
-    """Sum the results of one record per patient, with Gaussian noise.
-
-    The totals get half of the test patients' budget, and the subgroup columns share the rest.
-    """
-    columns, noise = dict(_divide(kind.data, test)), settings.validation_noise_multiplier
+    """Sum the results of one record per patient, with Gaussian noise."""
+    std, group_std = compute_noise_stds(
+        kind.data, settings.validation_noise_multiplier, len(kind.list_scores())
+    )
     summarize = _count_with_noise if predicts_risk(kind.data) else _sum_with_noise
-    # A new patient can take the place of one in another subgroup among those who get a completion.
-    affected_groups = len(columns) * (2 if kind.data.tags.learns_free_text else 1)
-    group_noise = noise * math.sqrt(2 * affected_groups)
     return ValidationStatistics(
         sites=1,
-        test=summarize(kind, test, noise * math.sqrt(2 if columns else 1)),
+        test=summarize(kind, test, std),
         subgroups={
-            column: {name: summarize(kind, each, group_noise) for name, each in groups.items()}
-            for column, groups in columns.items()
+            column: {name: summarize(kind, each, group_std) for name, each in groups.items()}
+            for column, groups in _divide(kind.data, test)
         },
     )
 
@@ -212,10 +205,7 @@ def _build_bin(group: Cohort) -> RiskBin:
 
 def _count_with_noise(kind: AnyKind, cohort: Cohort, noise: float) -> CohortStatistics:
     """Count the outcomes in fixed bins. A patient adds 1 to one count."""
-    edges: Sequence[float] = _WIDE_EDGES
-    if shares := get_label_shares(kind.data):
-        center = _clip(math.log(shares[1] / shares[0]), MAX_LOG_ODDS - _PRIVATE_EDGES[-1])
-        edges = [center + each for each in _PRIVATE_EDGES]
+    edges = list_risk_edges(kind.data)
     counts = Counter((bisect_right(edges[1:-1], _get_log_odds(each)), each.has_event) for each in cohort)
     risks = tuple(
         RiskBin(
@@ -233,9 +223,9 @@ def _count_with_noise(kind: AnyKind, cohort: Cohort, noise: float) -> CohortStat
     )
 
 
-def _sum_with_noise(kind: AnyKind, cohort: Cohort, noise: float) -> CohortStatistics:
+def _sum_with_noise(kind: AnyKind, cohort: Cohort, std: float) -> CohortStatistics:
     """Sum the clipped scores. In units of its limit, a patient adds up to 1 to each sum and to the count."""
-    std, metrics = noise * math.sqrt(1 + 3 * len(kind.list_scores())), {}
+    metrics = {}
     for name, limit in kind.list_scores().items():
         exact = kind.sum_scores(name, [each.scores for each in cohort if name in each.scores], limit)
         noisy = MetricSums(

@@ -547,7 +547,7 @@ study-report = Studienbericht (englisch)
 validation = Validierung
 validation-sites = Kliniken: { $n }, davon nur validierend: { $external }
 validation-hint = Laut den Verbünden, an Personen, deren Daten weder dem Training noch den Abstimmungen dienten.
-validation-noise = Die Anzahlen enthalten Rauschen für Differential Privacy; die Intervalle berücksichtigen es.
+validation-noise = Anzahlen und Metriken (≈) enthalten Rauschen für Differential Privacy; die Intervalle berücksichtigen es.
 validation-pending = Die Verbünde validieren das letzte Modell, wenn die Aufgabe endet. Ein Operator kann das auch mit <code>{ $command }</code> starten.
 validation-missing = <strong>Noch keine Ergebnisse von { $names }.</strong> Ein Operator sendet sie mit <code>{ $command }</code>.
 validation-missed = <strong>Keine Ergebnisse von { $names }.</strong>
@@ -1300,6 +1300,7 @@ void = Runde annullieren …
 ## tasks/task.html
 
 summary-task-loss = <strong>Der Validierungs-Loss hat sich seit dem Start um { $change } Nats verändert (niedriger ist besser).</strong>
+votes-noise = Die Stimmen enthalten Rauschen für Differential Privacy, das größer sein kann als die Änderungen des Loss. Beurteilen Sie das Modell nach seiner Validierung.
 summary-task-waiting = <strong>{ $n ->
         [one] 1 weiterer Verbund muss
        *[other] { $n } weitere Verbünde müssen

@@ -547,7 +547,7 @@ study-report = Study report
 validation = Validation
 validation-sites = Hospitals: { $n }, of which only validating: { $external }
 validation-hint = As reported by the networks, on patients whose records served neither for training nor for votes.
-validation-noise = Counts carry noise for differential privacy, which the intervals include.
+validation-noise = Counts and metrics (≈) carry noise for differential privacy, which the intervals include.
 validation-pending = Networks validate the last model when the task ends. An operator can also start that with <code>{ $command }</code>.
 validation-missing = <strong>No results yet from { $names }.</strong> An operator sends them with <code>{ $command }</code>.
 validation-missed = <strong>No results from { $names }.</strong>
@@ -1303,6 +1303,7 @@ void = Void round …
 ## tasks/task.html
 
 summary-task-loss = <strong>The validation loss has changed by { $change } nats since the start (lower is better).</strong>
+votes-noise = The votes carry noise for differential privacy, which can exceed the changes of the loss. Judge the model by its validation.
 summary-task-waiting = <strong>{ $n ->
         [one] 1 more network
        *[other] { $n } more networks

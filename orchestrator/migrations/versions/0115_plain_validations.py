@@ -18,5 +18,6 @@ def upgrade() -> None:
     connection = op.get_bind()
     for key in connection.execute(sa.select(*_RESULTS.c[_KEY])).mappings().all():
         rows = connection.execute(sa.select(_REPORTS).filter_by(**key).order_by(_REPORTS.c.node))
-        summary, result = combine_reports({each.node: each.report for each in rows})
+        # The specs are in the artifact store, which a migration cannot read.
+        summary, result = combine_reports({each.node: each.report for each in rows}, None)
         connection.execute(sa.update(_RESULTS).filter_by(**key).values(summary=summary, result=result))

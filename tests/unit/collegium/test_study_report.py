@@ -12,7 +12,13 @@ from contracts.api.statistics import DatasetStatistics
 from contracts.task.privacy import DifferentialPrivacy
 from contracts.validation.estimates import Estimate
 from contracts.validation.results import Validation
-from contracts.validation.statistics import CohortStatistics, MetricSums, RiskBin, ValidationStatistics
+from contracts.validation.statistics import (
+    CohortStatistics,
+    MetricSums,
+    NetworkValidation,
+    RiskBin,
+    ValidationStatistics,
+)
 from tests.support.orchestrator_rig import task_spec
 from tests.support.task_specs import changed, to_tabular
 from tests.support.validation_reports import COHORT, build_report
@@ -170,3 +176,40 @@ def test_each_network_gets_its_own_calibration_curve_and_net_benefit() -> None:
         assert f'aria-label="Calibration, {name}"' in html
         benefit = curves.net_benefit[0].model
         assert f"{benefit.value:.2f} ({benefit.low:.2f} to {benefit.high:.2f})" in html
+
+
+def test_the_abstract_keeps_internal_and_external_validation_apart() -> None:
+    def build(external_sites: int, bias: float) -> NetworkValidation:
+        report = build_report(SPEC.digest, REPORT.model_digest, bias=bias)
+        statistics = report.statistics.model_copy(update={"external_sites": external_sites})
+        return report.model_copy(update={"statistics": statistics})
+
+    validation = Validation.combine({"north": build(0, 0), "south": build(3, 1)})
+    abstract, _ = Study(SPEC, validation).render().split("Background and objectives")
+    for role, network in (("internal", "north"), ("external", "south")):
+        assert validation.roles[role] == validation.networks[network].result
+        assert f"{validation.roles[role].metrics['oe_ratio'].value:.3f}" in abstract
+    assert not Validation.combine({"north": build(0, 0), "south": build(3, 1), "mixed": build(1, 0)}).roles
+
+
+def test_a_table_that_would_be_mostly_noise_is_left_out() -> None:
+    spec = SPEC.model_copy(update={"privacy": PRIVACY})
+    features = {"sex": {"female": 100, "male": 100}, "ward": {f"ward-{at}": 10 for at in range(20)}}
+    cohort = COHORT.model_copy(update={"records": 200, "features": features})
+    html = Study(spec, Validation.combine({"north": REPORT.model_copy(update={"cohort": cohort})})).render()
+    assert "female" in html
+    assert "ward-1" not in html
+
+
+@pytest.mark.parametrize("features", [1, 3, 40])
+@pytest.mark.parametrize("strata", [["all"], ["no", "yes"]])
+def test_one_patient_stays_within_the_sensitivity_of_the_counts(
+    features: int, strata: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stds: list[float] = []
+    monkeypatch.setattr(site_statistics, "sample_gaussian", lambda _, std: stds.append(std) or [0])
+    bins = {str(at): ["only"] for at in range(features)}
+    site_statistics.compute_private_statistics(bins, strata, [], Excluded(), PRIVACY, event="0")
+    # A patient is in the total, one part, any one label, and one bin of each feature.
+    own = [min(stds)] * (1 + len(strata)) + stds[-features:]
+    assert sum(each**-2 for each in own) <= PRIVACY.statistics_noise_multiplier**-2 + 1e-9

@@ -67,10 +67,13 @@ class SurvivalOptions(_Intervals, TabularOptions):
     Attributes:
         times: The end of each interval, in the target's unit. Follow-up is censored at the last.
         initial_hazards: The untrained model's events per unit of time, in each interval.
+        event_share: The share of patients who are seen to have the event by the last time. Training ignores
+            it; it predicts the precision of a validation.
     """
 
     hidden_sizes: HiddenSizes = ()
     initial_hazards: tuple[_Positive, ...]
+    event_share: Annotated[float, Field(ge=1e-9, le=1)] | None = None
 
     @model_validator(mode="after")
     def _check_lengths(self) -> Self:
@@ -120,7 +123,12 @@ class TabularSurvival(Tabular[SurvivalOptions]):
             times = list(parse_options(_Intervals, {"times": data.options["times"]}).times)
         else:
             times = _choose_times(event_times)
-        return {**features, "times": times, "initial_hazards": _fit_hazards(times, durations_N, event_times)}
+        return {
+            **features,
+            "times": times,
+            "initial_hazards": _fit_hazards(times, durations_N, event_times),
+            "event_share": round_to_two_digits(np.count_nonzero(event_times <= times[-1]) / len(durations_N)),
+        }
 
     def parse(self, fields: Fields) -> tuple[list[float], tuple[float, float]]:
         """Return one number for each input column, and the outcome up to the last of the `times`."""

@@ -16,6 +16,7 @@ from numpy.typing import NDArray
 
 from collegium.common.system.files import atomic_write
 from contracts.task.dictionary import Column
+from contracts.task.tags import MAX_Z_SCORE
 from tier_local.learning.data.cells import (
     MISSING_CATEGORIES,
     NULL_CELLS,
@@ -27,8 +28,6 @@ from tier_local.learning.kinds.features import Scale
 from tier_local.learning.kinds.model_card import escape_markdown
 
 COEFFICIENTS_FILE = "coefficients.csv"
-MAX_Z_SCORE = 10.0
-"""Limits the effect of a typing error."""
 _NULLS = ("None", *NULL_CELLS)
 """ONNX Runtime turns Python's None into text, so unlike in a file, the text counts as missing."""
 _COEFFICIENTS_USAGE = f"""`{COEFFICIENTS_FILE}` has the same model in raw units. For each `outcome`, add up:
@@ -146,14 +145,13 @@ def describe_inputs(inputs: Sequence[TableInput]) -> tuple[str, str]:
     return "\n".join(lines), "{\n" + feed.replace("`", r"\x60") + "}"
 
 
-def save_coefficients(
+def compute_coefficients(
     inputs: Sequence[TableInput],
     weights: Sequence[NDArray[np.float64]],
     bias: NDArray[np.float64],
     predictor: LinearPredictor,
-    folder: Path,
-) -> str:
-    """Write a linear model's coefficients in raw units, and return the model card's instructions for them.
+) -> list[dict[str, Any]]:
+    """Return a linear model's coefficients in raw units, one row for each term.
 
     Args:
         inputs: The columns.
@@ -161,7 +159,6 @@ def save_coefficients(
             or those of its categories and of any other.
         bias: The layer's bias, `(outputs,)`.
         predictor: The meaning of its outputs.
-        folder: Receives the file.
     """
     ratio = [predictor.ratio] if predictor.ratio else []
     header = ["outcome", "column", "term", "category", "reference", "unit", "coefficient", *ratio]
@@ -179,6 +176,11 @@ def save_coefficients(
             when = {} if time is None else {"time": time}
             rows.append(blank | {"term": "intercept", "coefficient": intercept + constant} | when)
         rows += terms
+    return rows
+
+
+def save_coefficients(rows: Sequence[dict[str, Any]], predictor: LinearPredictor, folder: Path) -> str:
+    """Write the rows of `compute_coefficients`, and return the model card's instructions for them."""
     atomic_write(folder / COEFFICIENTS_FILE, format_csv(rows).encode())
     return _COEFFICIENTS_USAGE + predictor.description
 

@@ -18,14 +18,17 @@ from numpy.typing import ArrayLike, NDArray
 from pydantic import Field, field_validator
 from torch import Tensor, nn
 
+from contracts.adapter.manifest import Tensors
 from contracts.spec_model import SpecModel
+from contracts.task import TaskSpec
 from contracts.task.data import ModuleData, ShortName, get_label_shares, is_builtin_kind, predicts_risk
 from contracts.task.dictionary import MAX_CATEGORIES
+from contracts.task.tags import MAX_Z_SCORE
 from tier_local.common.errors import InvalidInputError
 from tier_local.extras.kinds.table_export import (
-    MAX_Z_SCORE,
     LinearPredictor,
     TableInput,
+    compute_coefficients,
     describe_inputs,
     name_inputs,
     save_coefficients,
@@ -56,6 +59,7 @@ from tier_local.learning.kinds.module import (
     DraftDefaults,
     Fields,
     ModuleKind,
+    ModuleModel,
     start_at_label_shares,
 )
 from tier_local.learning.training.task_model import Scores
@@ -230,10 +234,23 @@ class Tabular(ModuleKind[_OptionsT]):
         library, usage = save_onnx(model, [len(inputs)], description, folder, self._describe_output(), feed)
         name_inputs(folder / ONNX_FILE, inputs)
         if isinstance(model, TabularModel) and not self.options.hidden_sizes:
-            bias = model.mlp[0].get_parameter("bias").detach().double().numpy()
-            text = save_coefficients(inputs, model.split_weights(), bias, self._describe_sum(model), folder)
+            text = save_coefficients(self._compute_coefficients(model), self._describe_sum(model), folder)
             usage += f"\n\n## Coefficients\n\n{text}"
         return library, usage
+
+    def list_coefficients(self, spec: TaskSpec, tensors: Tensors) -> Sequence[Fields]:
+        """Return the coefficients of a model without hidden layers."""
+        adapter = ModuleModel(self, spec, torch.device("cpu")).adapter
+        if self.options.hidden_sizes or not isinstance(model := adapter.module, TabularModel):
+            return ()
+        adapter.load(tensors)
+        return self._compute_coefficients(model)
+
+    def _compute_coefficients(self, model: TabularModel) -> list[dict[str, Any]]:
+        bias = model.mlp[0].get_parameter("bias").detach().double().numpy()
+        return compute_coefficients(
+            self._list_inputs(), model.split_weights(), bias, self._describe_sum(model)
+        )
 
     def _check_export(self, options: ExportOptions, folder: Path, trained: Tensor, untrained: Tensor) -> None:
         """Give the file the probes' raw cells, and compare its output with the columns of `predict`."""

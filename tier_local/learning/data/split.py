@@ -1,4 +1,4 @@
-"""Deterministic split into about 80% training, 10% held-out and 10% test records.
+"""Deterministic split into about 10% held-out records, a task's share of test records, and training records.
 
 Held-out records vote and select checkpoints. Test records do neither, so they give an unbiased estimate.
 
@@ -7,6 +7,9 @@ near-duplicates stay together, in the training set if any of them belongs there;
 two distinct records is both trained on and held out. Adding a record can therefore move another.
 
 If the records name their patients, the patient's hash decides instead, and no patient is in two parts.
+
+A larger test share only takes patients from the training set. So the held-out set is the same in all tasks,
+and a patient who is tested at one share is not trained on at any larger one.
 
 Shapes: N records.
 """
@@ -18,10 +21,10 @@ from hashlib import sha256
 import numpy as np
 from numpy.typing import NDArray
 
+from contracts.task.data import TEST_SHARES
 from tier_local.learning.data.near_duplicates import group_including_prefix, group_near_duplicates
 
-_HELD_OUT_FRACTION = _TEST_FRACTION = 0.1
-_MIN_TRAINING_HASH = _HELD_OUT_FRACTION + _TEST_FRACTION
+_HELD_OUT_FRACTION = 0.1
 
 
 @dataclass(frozen=True, eq=False)
@@ -44,7 +47,9 @@ class Split:
     shared_between_patients: int = 0
 
 
-def split_records(texts: Sequence[str], strata_N: NDArray[np.int64]) -> Split:
+def split_records(
+    texts: Sequence[str], strata_N: NDArray[np.int64], test_share: float = TEST_SHARES[0]
+) -> Split:
     """Assign the records to the three parts, deterministically by a hash of their text.
 
     Near-duplicates stay together. A stratum that the training or the held-out set would lack has one
@@ -53,6 +58,7 @@ def split_records(texts: Sequence[str], strata_N: NDArray[np.int64]) -> Split:
     Args:
         texts: The text of each record.
         strata_N: The index of each record's stratum, a subset that is evaluated separately, such as a label.
+        test_share: The task's `data.test_share`.
     """
     # Ignore case and whitespace.
     texts = [" ".join(text.casefold().split()) for text in texts]
@@ -60,8 +66,8 @@ def split_records(texts: Sequence[str], strata_N: NDArray[np.int64]) -> Split:
     groups, group_N = np.unique(group_near_duplicates(texts), return_inverse=True)
     highest = np.zeros(len(groups))
     np.maximum.at(highest, group_N, hash_N)
-    is_kept_N = (hash_N < _HELD_OUT_FRACTION) & (highest[group_N] >= _MIN_TRAINING_HASH)
-    is_held_out_N, is_test_N = _assign_groups(highest, group_N, strata_N)
+    is_kept_N = (hash_N < _HELD_OUT_FRACTION) & (highest[group_N] >= _HELD_OUT_FRACTION + test_share)
+    is_held_out_N, is_test_N = _assign_groups(highest, group_N, strata_N, test_share)
     with_prefix_N = group_including_prefix(texts)
     leaks = 0 if with_prefix_N is None else _count_shared(with_prefix_N, is_held_out_N, is_test_N)
     return Split(
@@ -72,7 +78,12 @@ def split_records(texts: Sequence[str], strata_N: NDArray[np.int64]) -> Split:
     )
 
 
-def split_patients(patients: Sequence[str], texts: Sequence[str], strata_N: NDArray[np.int64]) -> Split:
+def split_patients(
+    patients: Sequence[str],
+    texts: Sequence[str],
+    strata_N: NDArray[np.int64],
+    test_share: float = TEST_SHARES[0],
+) -> Split:
     """Put all of a patient's records into one part, deterministically by a hash of their identifier.
 
     Near-duplicates are only counted. Keeping them together too could chain all patients into one group.
@@ -81,31 +92,34 @@ def split_patients(patients: Sequence[str], texts: Sequence[str], strata_N: NDAr
         patients: The patient of each record.
         texts: The text of each record.
         strata_N: The index of each record's stratum.
+        test_share: The task's `data.test_share`.
     """
     hashes, group_N = np.unique([_hash_to_unit_interval(each) for each in patients], return_inverse=True)
-    is_held_out_N, is_test_N = _assign_groups(hashes, group_N, strata_N)
+    is_held_out_N, is_test_N = _assign_groups(hashes, group_N, strata_N, test_share)
     cluster_N = group_near_duplicates([" ".join(text.casefold().split()) for text in texts])
     return Split(
         is_held_out_N, is_test_N, shared_between_patients=_count_shared(cluster_N, is_held_out_N, is_test_N)
     )
 
 
-def split_independently(units: Sequence[str]) -> Split:
+def split_independently(units: Sequence[str], test_share: float = TEST_SHARES[0]) -> Split:
     """Split by each record's patient or text alone, so that no patient can move another."""
     hashes_N = np.array([_hash_to_unit_interval(each) for each in units])
-    return Split(*_assign_by_hash(hashes_N))
+    return Split(*_assign_by_hash(hashes_N, test_share))
 
 
-def _assign_by_hash(hashes: NDArray[np.float64]) -> tuple[NDArray[np.bool_], NDArray[np.bool_]]:
+def _assign_by_hash(
+    hashes: NDArray[np.float64], test_share: float
+) -> tuple[NDArray[np.bool_], NDArray[np.bool_]]:
     is_held_out = hashes < _HELD_OUT_FRACTION
-    return is_held_out, ~is_held_out & (hashes < _MIN_TRAINING_HASH)
+    return is_held_out, ~is_held_out & (hashes < _HELD_OUT_FRACTION + test_share)
 
 
 def _assign_groups(
-    hashes: NDArray[np.float64], group_N: NDArray[np.int64], strata_N: NDArray[np.int64]
+    hashes: NDArray[np.float64], group_N: NDArray[np.int64], strata_N: NDArray[np.int64], test_share: float
 ) -> tuple[NDArray[np.bool_], NDArray[np.bool_]]:
     """Assign groups by their hashes, and move one for each stratum that is not held out or not trained on."""
-    is_held_out, is_test = _assign_by_hash(hashes)
+    is_held_out, is_test = _assign_by_hash(hashes, test_share)
     for stratum in np.unique(strata_N):
         members = np.unique(group_N[strata_N == stratum])
         lowest, highest = members[hashes[members].argmin()], members[hashes[members].argmax()]

@@ -372,6 +372,10 @@ class TaskKind(ModelLoader[ExampleT], RecordEncoder[ExampleT]):
         values = np.clip([each[name] for each in scores], 0, limit)
         return MetricSums(numerator=values.sum(), denominator=len(values), squares=values @ values)
 
+    def list_coefficients(self, spec: TaskSpec, tensors: Tensors) -> Sequence[Mapping[str, Any]]:
+        """Return the rows of a linear model's `coefficients.csv`; none for another model."""
+        return ()
+
     def list_bins(self) -> Mapping[str, Sequence[str]]:
         """Return the names of each feature's histogram bins, for statistics. They depend on no record."""
         return {}

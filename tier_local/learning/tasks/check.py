@@ -375,7 +375,7 @@ def split_lines(
     isolates_patients: bool = False,
     allow_empty: bool = False,
 ) -> tuple[Split, dict[str, list[bytes]]]:
-    """Assign about 80%, 10% and 10% of the usable records to `train.jsonl`, `heldout.jsonl` and `test.jsonl`.
+    """Put a tenth of the records into `heldout.jsonl`, the task's share into `test.jsonl`.
 
     The split is deterministic, and keeps each patient, or else near-duplicates, in one part. That of a risk
     model's records ignores their outcomes.
@@ -402,12 +402,14 @@ def split_lines(
     if predicts_risk(checked.data):
         # Moving a rare event into the held-out part would inflate the prevalence that recalibration fits.
         strata_N = np.zeros_like(strata_N)
+    share = checked.data.test_share
     if isolates_patients:
-        split = split_independently(checked.patients or [" ".join(each.casefold().split()) for each in texts])
+        units = checked.patients or [" ".join(each.casefold().split()) for each in texts]
+        split = split_independently(units, share)
     elif checked.patients:
-        split = split_patients(checked.patients, texts, strata_N)
+        split = split_patients(checked.patients, texts, strata_N, share)
     else:
-        split = split_records(texts, strata_N)
+        split = split_records(texts, strata_N, share)
     is_held_out = split.is_held_out
     if not allow_empty and ((is_held_out | split.is_test).all() or not is_held_out.any()):
         if isolates_patients:

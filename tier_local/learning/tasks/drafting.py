@@ -28,7 +28,14 @@ from contracts.task.defaults import (
 from contracts.task.draft import WAIVER_NOTICE, Draft
 from contracts.task.privacy import DEFAULT_DELTA
 from contracts.task.proposal import get_proposal_format
-from contracts.task.training import BUILTIN_TRAINER
+from contracts.task.training import BUILTIN_TRAINER, MIN_MASKING_SITES
+from contracts.validation.precision import (
+    DEFAULT_NETWORKS,
+    PLANNED_WIDTH,
+    choose_test_share,
+    describe_precision,
+    estimate_precision,
+)
 from tier_local.common.errors import InvalidInputError, as_invalid_input
 from tier_local.common.files import DEFAULT_CACHE
 from tier_local.extras.flockit import FlockitConfig
@@ -48,10 +55,9 @@ from tier_local.learning.plugins.store import Plugin, install_plugin, read_wheel
 from tier_local.learning.tasks.check import check_data
 from tier_local.learning.tasks.task import Task
 from tier_local.learning.training.saved_adapter import SavedAdapter
+from tier_local.privacy.accounting import approximate_vote_noise
 
 DEFAULT_EPSILON = 8.0
-_FEW_PRIVATE_PATIENTS = 200
-"""A hospital with fewer holds out under 20, so that noise decides its votes."""
 _PLAIN_POSITIVES = {("0", "1"), ("no", "yes"), ("n", "y"), ("false", "true"), ("negative", "positive")}
 _OPT_OUT = "pass --no-private (in Python, private=False), which each hospital must allow with a waiver"
 
@@ -257,7 +263,7 @@ def draft(
         if config is not None and folder is not None:
             settings = config.apply(settings, get_context_length(folder), warn, has_model=has_model)
         sites = {name for file in files if isinstance(file, PooledTable) for name in file.sites.values()}
-        size = max(1, settings["hospital_size"] // max(1, len(sites)))
+        size = max(1, (patients := settings["hospital_size"]) // max(1, len(sites)))
         settings = merge_settings(settings, {"hospital_size": size, "columns": {"site": site}})
         settings = packaged.fit(settings) if packaged else settings
         task = Task((parsed := Draft.parse(settings)).shorten().settings, cache)
@@ -265,6 +271,7 @@ def draft(
             config.warn_of_step_limits(parsed.to_spec().training, size, warn)
     _require_start_fits(task, folder)
     task = _plan_transfers(task, folder, warn)
+    task = _plan_validation(task, patients, len(sites), warn)
     _report(task, warn)
     return task
 
@@ -350,7 +357,10 @@ def _continue_from(
         warn("warning: a PEFT folder does not prove its base model, or the order of its labels; check them")
     else:
         changes["base_model"] = {"precision": earlier.base_model.precision}
-        changes["data"] = _get_layout(start)
+        # A larger share would test the model on patients whom it was trained on.
+        changes["data"] = _get_layout(start) | earlier.data.model_dump(
+            include={"test_share"}, exclude_unset=True
+        )
         settings = merge_settings(settings, {"data": {"dictionary": None}})
         if (labels := changes["data"].get("labels")) and {*labels} != {*settings["data"].get("labels", ())}:
             settings = merge_settings(settings, {"data": {"stratum_weights": None}})
@@ -409,6 +419,25 @@ def _plan_transfers(task: Task, model_folder: Path | None, warn: Callable[[str],
     return task
 
 
+def _plan_validation(task: Task, patients: int, sites: int, warn: Callable[[str], None]) -> Task:
+    """Choose the test share, and show what a study of the sample's patients could report."""
+    spec = Draft.parse(task.settings).add_noise(approximate_vote_noise).to_spec()
+    hospitals = sites or DEFAULT_NETWORKS * (MIN_MASKING_SITES if spec.training.secure_aggregation else 1)
+    # Fine-tuning needs its patients more. And a model that is continued has been trained on the others.
+    if spec.is_from_scratch and not task.has_outside_start:
+        share = choose_test_share(spec, patients, hospitals)
+        if share != spec.data.test_share:
+            task = task.update(data={"test_share": share})
+            spec = spec.model_copy(update={"data": spec.data.model_copy(update={"test_share": share})})
+    tested = (share := spec.data.test_share) * patients
+    level = "" if estimate_precision(spec, tested, hospitals).is_within(PLANNED_WIDTH) else "warning: "
+    warn(
+        f"{level}a validation on {share:.0%} of this sample, at {hospitals} hospital(s), would have "
+        + describe_precision(spec, tested, hospitals, patients)
+    )
+    return task
+
+
 def _describe_bytes(spec: TaskSpec) -> str:
     proposal_bytes = get_proposal_format(spec).file_bytes
     lines = [
@@ -437,11 +466,6 @@ def _report(task: Task, warn: Callable[[str], None]) -> None:
         warn(f"warning: {WAIVER_NOTICE}{'' if 'trainer' in task.settings['training'] else remedy}")
         return
     warn(f"training has differential privacy with ε = {privacy['epsilon']:g} per {privacy['unit']}")
-    if (size := task.settings["hospital_size"]) < _FEW_PRIVATE_PATIENTS:
-        warn(
-            f"warning: with {size} {privacy['unit']}s per hospital, the noise may leave little to learn. "
-            f"If real hospitals have more, raise hospital_size in the draft. Otherwise, {_OPT_OUT}"
-        )
 
 
 def _name_columns(given: Mapping[str, object]) -> dict[str, str]:

@@ -95,10 +95,10 @@ def test_a_large_report_that_arrives_during_another_is_not_lost(
     large, client = draw(rig).model_copy(update={"hospitals": hospitals}), rig.make_node_client(OTHER)
     combine = Validation.combine
 
-    def combine_slowly(reports: dict[str, NetworkValidation]) -> Validation:
+    def combine_slowly(reports: dict[str, NetworkValidation], data: object) -> Validation:
         if len(reports) == 1:
             client.report_validation(OTHER, 1, large)
-        return combine(reports)
+        return combine(reports, data)
 
     monkeypatch.setattr(Validation, "combine", combine_slowly)
     rig.make_node_client(OWN).report_validation(OWN, 1, draw(rig))

@@ -38,7 +38,8 @@ def test_each_task_uses_its_data_set_and_a_withdrawal_covers_all(
     assert site.hospital.read_policy().digest == digest
     listed = {each["name"]: (each["patients"], each["tasks"]) for each in site.run("dataset")["items"]}
     assert listed == {"glucose": (60, [series.spec.digest]), "stays": (200, [table.spec.digest])}
-    assert 140 < decode_success(site.request(table, "train")).records < 175
+    training = 200 * (0.9 - table.spec.data.test_share)
+    assert training - 20 < decode_success(site.request(table, "train")).records < training + 15
     assert decode_success(site.request(table, "evaluate")).sums[PARENT].pooled_records >= 10
     assert not any(b"P0-" in file.read_bytes() for file in site.home.rglob("*") if file.is_file())
 

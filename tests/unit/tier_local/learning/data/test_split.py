@@ -4,6 +4,7 @@ import json
 import random
 from collections import Counter
 from datetime import date, timedelta
+from functools import partial
 
 import numpy as np
 import pytest
@@ -124,6 +125,20 @@ def test_a_tenth_of_the_patients_is_only_tested_on() -> None:
         assert 40 <= split.is_test.sum() <= 80
         assert not (split.is_test & split.is_held_out).any()
         assert (split.is_test[::2] == split.is_test[1::2]).all()
+
+
+def test_a_larger_test_share_takes_only_training_patients() -> None:
+    patients, strata = [str(number) for number in range(1000)], np.zeros(1000, dtype=np.int64)
+    texts = make_texts(1000, words=5)
+    for split in (
+        partial(split_independently, patients),
+        partial(split_patients, patients, texts, strata),
+        partial(split_records, texts, strata),
+    ):
+        small, large = split(0.1), split(0.4)
+        assert 350 <= large.is_test.sum() <= 450
+        assert large.is_test[small.is_test].all()
+        assert (large.is_held_out == small.is_held_out).all()
 
 
 @pytest.mark.parametrize("size", [1, 2])

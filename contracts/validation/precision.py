@@ -1,0 +1,202 @@
+"""The expected precision of a validation, from a task's spec and its sizes alone.
+
+A draft, a simulation and a hospital's review show it before any budget is spent. It also decides which noisy
+metrics a result has: choosing by their values would publish only the luckiest noise. See ADR 0119.
+"""
+
+import math
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from contracts.task import TaskSpec
+from contracts.task.data import TEST_SHARES, Data, get_label_shares, list_metrics, predicts_risk
+from contracts.validation.estimates import Z_95
+from contracts.validation.statistics import (
+    MAX_GENERATED,
+    CohortStatistics,
+    compute_noise_stds,
+    list_risk_edges,
+)
+
+MAX_WIDTH = 0.5
+"""The limit of a metric's expected 95% interval. An AUROC without noise needs five events to meet it."""
+PLANNED_WIDTH = 0.4
+"""What a study should aim at, because its sizes vary by chance."""
+DEFAULT_NETWORKS = 3
+"""Among which a draft and a simulation divide data that names no hospitals."""
+
+_DEFAULT_EVENT_SHARE = 0.1
+"""Assumed if a task states none."""
+_EVENT_VARIANCE, _NON_EVENT_VARIANCE = 0.08, 0.04
+"""Hanley and McNeil's terms (Radiology 143, 1982), at an AUROC of 0.75."""
+_BIN_INFLUENCE = 0.22
+"""The mean squared distance of a fixed bin's rank from that AUROC. It scales the noise on its events."""
+
+
+class _Score(NamedTuple):
+    """A typical score, in the unit in which its interval's width is measured."""
+
+    limit: float = 1.0
+    mean: float = 0.75
+    variance: float = 0.25
+    unit: str = ""
+
+
+_SCORES = {
+    "chrf": _Score(unit=" of its range"),
+    "loss_nats": _Score(limit=8, mean=1, variance=1, unit=" nats"),
+    "mae": _Score(limit=4, mean=0.8, variance=0.36),
+    # A root has half the relative error of its square.
+    "mse": _Score(limit=8, mean=0.5, variance=0.5, unit=" standard deviations of the target"),
+    # Its useful range is 0 to 2.
+    "oe_ratio": _Score(limit=0.5, mean=0.5),
+}
+_NAMES = {"auroc": "AUROC", "c_index": "C-index", "chrf": "chrF", "loss_nats": "loss", "mse": "RMSE"}
+
+
+@dataclass(frozen=True)
+class ExpectedPrecision:
+    """What a validation can be expected to give.
+
+    Attributes:
+        metric: The task's main metric.
+        events: The test patients with the event, or with the rarer of two labels; None for other tasks.
+        width: That of the metric's 95% interval, including any privacy noise.
+        is_always_shown: Whether the metric needs no minimum, because it is an exact mean.
+    """
+
+    metric: str
+    events: float | None
+    width: float
+    is_always_shown: bool
+
+    def is_within(self, max_width: float) -> bool:
+        """Return whether a result with this limit on the width would have the metric."""
+        return self.is_always_shown or self.width <= max_width
+
+
+def estimate_precision(spec: TaskSpec, test_patients: float, hospitals: int) -> ExpectedPrecision:
+    """Estimate the test events and the width of the main metric's interval.
+
+    Args:
+        spec: The task, with its noise.
+        test_patients: Those of all hospitals together.
+        hospitals: The number that validate. Each adds noise of its own.
+    """
+    data, variance = spec.data, 0.0
+    metric, *_ = metrics = list_metrics(data)
+    if privacy := spec.privacy:
+        std, _ = compute_noise_stds(data, privacy.validation_noise_multiplier, len(metrics))
+        variance = hospitals * std**2 * (len(list_risk_edges(data)) - 1 if predicts_risk(data) else 1)
+    has_events = predicts_risk(data) or data.tags.has_censoring
+    return ExpectedPrecision(
+        metric,
+        test_patients * _estimate_event_share(data) if has_events else None,
+        _estimate_width(data, metric, test_patients, hospitals, variance),
+        is_always_shown=not variance and not predicts_risk(data),
+    )
+
+
+def find_imprecise_metrics(data: Data | None, cohort: CohortStatistics, hospitals: int) -> set[str]:
+    """Return the noisy metrics that are expected to exceed `MAX_WIDTH`. `auroc` stands for all risk metrics.
+
+    This reads only the number of patients and the variances of the noise. Without `data`, it assumes the
+    default share of events.
+    """
+    variances = {name: each.denominator_variance for name, each in cohort.metrics.items()}
+    if cohort.risks:
+        variances["auroc"] = cohort.noise_variance * len(cohort.risks)
+    return {
+        name
+        for name, variance in variances.items()
+        if variance and _estimate_width(data, name, cohort.patients, hospitals, variance) > MAX_WIDTH
+    }
+
+
+def choose_test_share(spec: TaskSpec, patients: int, hospitals: int) -> float:
+    """Return the smallest share of the patients that gives `PLANNED_WIDTH`, or else any result at all.
+
+    If none does, return the default, which leaves most patients for training.
+    """
+    found = {share: estimate_precision(spec, share * patients, hospitals) for share in TEST_SHARES}
+    fallback = TEST_SHARES[-1] if found[TEST_SHARES[-1]].is_within(MAX_WIDTH) else TEST_SHARES[0]
+    return next((share for share, each in found.items() if each.is_within(PLANNED_WIDTH)), fallback)
+
+
+def describe_precision(spec: TaskSpec, test_patients: float, hospitals: int, patients: int) -> str:
+    """Say what `estimate_precision` expects, and what would help if that is too little.
+
+    Args:
+        spec: The task, with its noise.
+        test_patients: Those of all hospitals together.
+        hospitals: The number that validate.
+        patients: All patients of the hospitals that train, to whom `data.test_share` applies.
+    """
+    if not spec.can_validate:
+        return "no validation, because privacy.max_validations is 0"
+    found = estimate_precision(spec, test_patients, hospitals)
+    name, unit = _NAMES.get(found.metric, found.metric), _SCORES.get(found.metric, _Score()).unit
+    events = "" if found.events is None else f" with {found.events:,.0f} events"
+    text = f"about {test_patients:,.0f} test patients{events}"
+    if not found.is_within(MAX_WIDTH):
+        text += f", too few to report the {name}"
+    else:
+        text += f", and a 95% interval of the {name} about {found.width:.2f}{unit} wide"
+        if found.is_within(PLANNED_WIDTH):
+            return text
+        text += ", which may be too wide to report"
+    return f"{text}. Enough would be {', or '.join(_list_remedies(spec, test_patients, hospitals, patients))}"
+
+
+def _list_remedies(spec: TaskSpec, test_patients: float, hospitals: int, patients: int) -> Iterator[str]:
+    def suffices(more_patients: float, more_hospitals: int) -> bool:
+        found = estimate_precision(spec, test_patients + more_patients, hospitals + more_hospitals)
+        return found.is_within(PLANNED_WIDTH)
+
+    own = spec.data.test_share
+    if share := next((each for each in TEST_SHARES if suffices((each - own) * patients, 0)), None):
+        yield f"data.test_share = {share}"
+    # Round numbers, up to a size that no study has.
+    steps = [digit * 10**power for power in range(9) for digit in range(1, 10)]
+    if times := next((n for n in steps if suffices((n - 1) * test_patients, (n - 1) * hospitals)), None):
+        yield f"{times * hospitals:,} hospitals of this size"
+    size = next((each for each in steps if suffices(each, 1)), None)
+    yield f"a hospital with {size:,} patients that only validates" if size else "a larger ε"
+
+
+def _estimate_width(data: Data | None, metric: str, patients: float, hospitals: int, noise: float) -> float:
+    """Apply the delta method, given the noise's variance on the events, or on the metric's denominator."""
+    share, size = _estimate_event_share(data), max(patients, 1e-9)
+    if metric == "auroc":
+        events = share * size
+        sampling = _EVENT_VARIANCE / events + _NON_EVENT_VARIANCE / (size - events)
+        return 2 * Z_95 * math.sqrt(sampling + _BIN_INFLUENCE * noise * (events**-2 + (size - events) ** -2))
+    if metric in ("c_index", "oe_ratio"):
+        size *= share
+    if metric == "c_index":
+        # An event is compared with those still at risk: half of all if follow-up ends evenly, or else more.
+        size *= min(1, max(0.5, share / _sum_hazards(data)))
+    if data and data.tags.learns_free_text and metric != "loss_nats":
+        size = min(size, MAX_GENERATED * max(1, hospitals))
+    score = _SCORES.get(metric, _Score())
+    return 2 * Z_95 * math.sqrt(score.variance / size + noise * (score.limit**2 + score.mean**2) / size**2)
+
+
+def _estimate_event_share(data: Data | None) -> float:
+    if data and data.tags.has_censoring:
+        share = getattr(data, "options", {}).get("event_share")
+        return share if isinstance(share, int | float) and 1e-9 <= share <= 1 else _DEFAULT_EVENT_SHARE
+    # Equal weights say how to train, and not how common a label is.
+    shares = get_label_shares(data) if data and data.stratum_weights != "equal" else None
+    return min(shares) if shares else _DEFAULT_EVENT_SHARE
+
+
+def _sum_hazards(data: Data | None) -> float:
+    """Return a survival task's cumulative hazard at its last time; infinity if its options are invalid."""
+    options = getattr(data, "options", {})
+    try:
+        intervals = zip([0, *options["times"]], options["times"], options["initial_hazards"], strict=False)
+        return max(1e-9, math.fsum((end - start) * hazard for start, end, hazard in intervals))
+    except (KeyError, TypeError, ValueError, OverflowError):
+        return math.inf

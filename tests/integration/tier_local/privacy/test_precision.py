@@ -1,0 +1,72 @@
+"""A private study knows beforehand whether it can report, from its draft to its result."""
+
+import math
+import random
+from pathlib import Path
+
+import pytest
+
+import collegium
+from tests.support.kind_data import Rows, make_table
+from tests.support.kind_tasks import DraftedTask, Site
+from tier_local.privacy.accounting import approximate_vote_noise
+from tier_local.site.policy.approval import plan_grant
+
+TABLE = "tabular-classification"
+
+
+def make_study(patients: int) -> Rows:
+    """Return patients of four hospitals, about 7% of whom died."""
+    rng = random.Random(0)
+    scores = [rng.gauss(0, 1) for _ in range(patients)]
+    return [
+        {
+            "patient_id": number,
+            "hospital": "abcd"[number % 4],
+            "age": round(62 + 12 * score),
+            "label": int(rng.random() < 1 / (1 + math.exp(3 - score))),
+        }
+        for number, score in enumerate(scores)
+    ]
+
+
+def draft(patients: int) -> tuple[collegium.Task, list[str]]:
+    lines: list[str] = []
+    task = collegium.draft(make_study(patients), kind=TABLE, rounds=1, warn=lines.append)
+    return task, [each for each in lines if each.startswith("warning")]
+
+
+@pytest.mark.usefixtures("no_memory_limit")
+def test_a_study_of_2000_patients_reports_an_auroc_and_prints_no_noisy_loss(tmp_path: Path) -> None:
+    task, warnings = draft(2000)
+    assert (task.spec.data.test_share, warnings) == (0.3, [])
+    approximate = approximate_vote_noise(privacy := task.spec.privacy).vote_noise_multiplier
+    assert approximate == pytest.approx(privacy.vote_noise_multiplier, rel=0.02)
+    # A noisy vote must not refuse the only round.
+    run = collegium.simulate(task, make_study(2000), terms={"tolerance": 2}, out=tmp_path / "run")
+    assert run.validation.has_noise
+    assert run.validation.overall.patients == pytest.approx(600, abs=90)
+    assert "auroc" in run.validation.overall.metrics
+    assert "loss" not in str(run.rounds[0])
+    html = run.report(tmp_path / "report.html").read_text()
+    assert f"≈{run.validation.overall.metrics['auroc'].value:.3f}" in html
+    assert "<td>intercept</td>" in html
+
+    continued = collegium.draft(make_study(600), start_from=run.folder, warn=lambda _: None)
+    assert continued.settings["data"]["test_share"] == 0.3
+
+
+def test_a_draft_that_cannot_report_warns_and_keeps_its_patients_for_training() -> None:
+    task, (warning,) = draft(500)
+    assert "test_share" not in task.settings["data"]
+    assert "AUROC" in warning
+
+
+def test_a_review_shows_the_precision_and_notices_a_smaller_test_part(tmp_path: Path) -> None:
+    task = DraftedTask(tmp_path / "task", TABLE, make_table(400))
+    larger = task.spec.model_copy(update={"data": task.spec.data.model_copy(update={"test_share": 0.3})})
+    (site := Site(tmp_path / "site")).join(task)
+    for spec, is_smaller in ((task.spec, False), (larger, True)):
+        review = site.hospital.review_task(spec, plan_grant(spec, "default"))
+        assert any("40 test patients with 16 events" in line for line in review.description)
+        assert ("small_test_part" in [each.code for each in review.warnings]) == is_smaller
