@@ -53,6 +53,8 @@ def run_demo(profile: Profile, options: DemoOptions, deployment: LocalDeployment
     """
     start_s, layout, hub = time.monotonic(), deployment.layout, deployment.hub
     deployment.console.print("Preparing the hospitals' data and the base model")
+    if options.custom_data is None and not profile.is_private:
+        deployment.console.print("The demo's data is public, so it adds no privacy noise; --private does")
     run, test_files = _simulate(profile, options, deployment)
     audit = hub.run_command("audit", "verify", "--from-database")
     deployment.console.print("Evaluating each round's model on the test set, and exporting the adapter")
