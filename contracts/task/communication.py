@@ -2,6 +2,7 @@
 
 from contracts.adapter.delta_file import DeltaFormat
 from contracts.adapter.manifest import Manifest
+from contracts.task.compatibility import Feature
 from contracts.task.compression import QuantizedDelta
 from contracts.task.proposal import get_proposal_format
 from contracts.task.spec import TaskSpec
@@ -54,6 +55,10 @@ def limit_inner_rounds(spec: TaskSpec, records: int) -> int:
 
 
 def _count_inner_round_bytes(spec: TaskSpec) -> int:
+    if spec.shares_noise and spec.features[Feature.FREEZE_A]:
+        # A site uploads the gradients of the B factors only.
+        trained = (each for each in spec.manifest.tensors if not each.name.endswith(".lora_A.weight"))
+        return spec.manifest.file_bytes + sum(each.size_bytes for each in trained)
     # To mask its term of a refitted A, a site also downloads the sum of the B factors.
     has_two_sums = spec.training.secure_aggregation and spec.aggregation.space == "updates"
     return (3 if has_two_sums else 2) * get_inner_format(spec).file_bytes

@@ -9,8 +9,10 @@ import pytest
 import torch
 
 import collegium
+from contracts.task.communication import count_hospital_bytes
 from deploy.demo import random_llama
 from tests.support.kind_data import Rows
+from tests.support.transfers import record_transfers
 from tier_local.learning.training import dp_sgd
 from tier_local.learning.training.error_boundary import ErrorBoundary
 from tier_local.learning.training.initial_adapter import LORA_A
@@ -76,8 +78,10 @@ def test_a_patients_gradient_is_as_long_as_their_error(
 def test_hospitals_with_default_policies_share_the_noise_and_learn(
     task: collegium.Task, start: collegium.Run, tmp_path: Path
 ) -> None:
-    rows, test = make_rows(800, 2), make_rows(100, 3)
-    run = collegium.simulate(task, rows, networks=2, hospitals=2, validate=False, out=tmp_path / "run")
+    rows, test = make_rows(400, 2), make_rows(100, 3)
+    with record_transfers() as sizes_bytes:
+        run = collegium.simulate(task, rows, networks=2, hospitals=2, validate=False, out=tmp_path / "run")
+    assert sum(sizes_bytes) / 4 == count_hospital_bytes(run.spec, 2) + run.spec.manifest.file_bytes
     assert not [each for each in run.relaxed_rules if each.startswith("policy")]
     policies = list(map(read_policy, run.folder.rglob("policy.json")))
     assert [len(each.grants[run.spec.digest].relies_on) for each in policies] == [1] * 4
@@ -85,5 +89,5 @@ def test_hospitals_with_default_policies_share_the_noise_and_learn(
     before, after = start.load_adapter("federated"), run.load_adapter("federated")
     for name in before:
         assert np.allclose(before[name], after[name]) == name.endswith(LORA_A)
-    predicted = predict_rare(run, test)
-    assert fmean(predicted[::10]) > 1.2 * fmean(predicted)
+    first, last = (abs(fmean(predict_rare(each, test)) - RARE_SHARE) for each in (start, run))
+    assert last < 0.9 * first
