@@ -169,9 +169,9 @@ def _estimate_width(data: Data | None, metric: str, patients: float, hospitals: 
     """Apply the delta method, given the noise's variance on the events, or on the metric's denominator."""
     share, size = _estimate_event_share(data), max(patients, 1e-9)
     if metric == "auroc":
-        events = share * size
-        sampling = _EVENT_VARIANCE / events + _NON_EVENT_VARIANCE / (size - events)
-        return 2 * Z_95 * math.sqrt(sampling + _BIN_INFLUENCE * noise * (events**-2 + (size - events) ** -2))
+        events, others = share * size, max(1 - share, 1e-9) * size
+        sampling = _EVENT_VARIANCE / events + _NON_EVENT_VARIANCE / others
+        return 2 * Z_95 * math.sqrt(sampling + _BIN_INFLUENCE * noise * (events**-2 + others**-2))
     if metric in ("c_index", "oe_ratio"):
         size *= share
     if metric == "c_index":
@@ -197,6 +197,7 @@ def _sum_hazards(data: Data | None) -> float:
     options = getattr(data, "options", {})
     try:
         intervals = zip([0, *options["times"]], options["times"], options["initial_hazards"], strict=False)
-        return max(1e-9, math.fsum((end - start) * hazard for start, end, hazard in intervals))
+        # Python would repeat a text or a list, and could run out of memory.
+        return max(1e-9, math.fsum(float(end - start) * hazard for start, end, hazard in intervals))
     except (KeyError, TypeError, ValueError, OverflowError):
         return math.inf

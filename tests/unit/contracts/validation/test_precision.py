@@ -10,7 +10,13 @@ from scipy.special import expit
 from contracts.digests import ZERO_DIGEST
 from contracts.task.data import list_metrics
 from contracts.validation.estimates import Estimate, wilson
-from contracts.validation.precision import MAX_WIDTH, PLANNED_WIDTH, choose_test_share, estimate_precision
+from contracts.validation.precision import (
+    MAX_WIDTH,
+    PLANNED_WIDTH,
+    choose_test_share,
+    estimate_precision,
+    find_imprecise_metrics,
+)
 from contracts.validation.results import CohortResult, Validation
 from contracts.validation.statistics import CohortStatistics, MetricSums, NetworkValidation
 from tier_local.learning.kinds import load_kind
@@ -139,10 +145,26 @@ def test_the_test_share_rises_only_as_far_as_it_helps(patients, privacy, share):
     assert choose_test_share(spec, patients, SITES) == share
 
 
-@pytest.mark.parametrize("options", [{}, {"times": 3, "event_share": "x"}, SURVIVAL | {"times": ["a", None]}])
+@pytest.mark.parametrize(
+    "options",
+    [
+        {},
+        {"times": 3, "event_share": "x"},
+        SURVIVAL | {"times": ["a", None]},
+        {"times": [10**15], "initial_hazards": ["x"]},
+    ],
+)
 def test_invalid_options_of_an_offered_task_still_give_an_estimate(options):
     data = parse_data({"kind": "tabular-survival", "target": "y", "event": "died", "options": options})
     assert 0 < estimate_precision(SimpleNamespace(data=data, privacy=NOISE), 1000, 1).width < 1
+
+
+def test_a_report_that_names_an_auroc_does_not_break_a_task_where_everybody_has_the_event():
+    data = build_kind("survival", SURVIVAL | {"event_share": 1}, event="died").data
+    sums = MetricSums(numerator=1, denominator=1, squares=1, denominator_variance=1)
+    assert find_imprecise_metrics(data, CohortStatistics(patients=50, metrics={"auroc": sums}), 1) == {
+        "auroc"
+    }
 
 
 def test_a_task_cannot_choose_a_thin_slice_of_the_patients():
