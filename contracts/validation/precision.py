@@ -141,6 +141,9 @@ def describe_precision(spec: TaskSpec, test_patients: float, hospitals: int, pat
     text = f"about {test_patients:,.0f} test patients{events}"
     if not found.is_within(MAX_WIDTH):
         text += f", too few to report the {name}"
+    elif found.width > MAX_WIDTH:
+        # The approximation would give widths that the metric cannot have.
+        return f"{text}, too few for a precise {name}"
     else:
         text += f", and a 95% interval of the {name} about {found.width:.2f}{unit} wide"
         if found.is_within(PLANNED_WIDTH):

@@ -14,6 +14,7 @@ from contracts.validation.precision import (
     MAX_WIDTH,
     PLANNED_WIDTH,
     choose_test_share,
+    describe_precision,
     estimate_precision,
     find_imprecise_metrics,
 )
@@ -165,6 +166,13 @@ def test_a_report_that_names_an_auroc_does_not_break_a_task_where_everybody_has_
     assert find_imprecise_metrics(data, CohortStatistics(patients=50, metrics={"auroc": sums}), 1) == {
         "auroc"
     }
+
+
+@pytest.mark.parametrize(("patients", "has_width"), [(0, False), (9, False), (900, True)])
+def test_an_exact_metric_of_few_patients_gets_no_impossible_width(patients, has_width):
+    spec = SimpleNamespace(data=STUDIES["survival"][0].data, privacy=None, can_validate=True)
+    width = estimate_precision(spec, patients, SITES).width
+    assert (f"{width:.2f}" in describe_precision(spec, patients, SITES, 10 * patients)) == has_width
 
 
 def test_a_task_cannot_choose_a_thin_slice_of_the_patients():
