@@ -187,7 +187,7 @@ class Validation(ResponseModel):
             rows.append(["baseline: the prevalence", "", *values])
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
         lines = ("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
-        return "\n".join([*lines, "", *self._list_notes()])
+        return "\n".join([*lines, "", *self._list_notes(metrics)])
 
     __repr__ = __str__
 
@@ -200,7 +200,7 @@ class Validation(ResponseModel):
         for column, groups in self.subgroups.items():
             yield from ((sanitize_line(f"{column}: {group}"), each) for group, each in groups.items())
 
-    def _list_notes(self) -> Iterator[str]:
+    def _list_notes(self, metrics: Collection[str]) -> Iterator[str]:
         yield f"{self.sites} hospital(s), of which {self.external_sites} only validate; 95% intervals"
         for name, network in self.networks.items():
             for reason, count in network.absent_sites.items():
@@ -209,7 +209,7 @@ class Validation(ResponseModel):
             yield "~: with privacy noise, which the intervals include"
         if not self.overall.metrics:
             yield "too few test patients or events for any metric: add hospitals that only validate"
-        elif not all(each.metrics for _, each in self._list_cohorts()):
+        elif any(metrics - each.metrics.keys() for _, each in self._list_cohorts()):
             yield "-: too few patients or events for a value of its own; they count in the overall ones"
 
 

@@ -107,6 +107,13 @@ def test_no_luck_of_the_noise_shows_a_metric_of_a_small_study(name, random):
     assert f"~{result.overall.patients}" in str(result)
 
 
+def test_the_table_explains_the_dashes_of_a_network_that_has_only_some_metrics(random):
+    kind, draw, patients = STUDIES["regression"]
+    result = validate(kind, draw, patients, random)
+    assert all(each.result.metrics.keys() == {"mae"} for each in result.networks.values())
+    assert str(result).splitlines()[-1].startswith("-:")
+
+
 @pytest.mark.parametrize("name", ["survival", "regression"])
 def test_the_spec_names_the_scores_that_share_the_budget(name):
     kind, *_ = STUDIES[name]
