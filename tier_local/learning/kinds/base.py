@@ -252,6 +252,7 @@ class TaskKind(ModelLoader[ExampleT], RecordEncoder[ExampleT]):
 
         They include `data`, `hospital_size`, `training.learning_rate` and the `columns` to remember. What
         they take from the data must follow the rule in `tier_local.learning.data.disclosure`.
+        A further key `patients` counts the data's patients. It plans the validation, and enters no draft.
         """
 
     @abstractmethod

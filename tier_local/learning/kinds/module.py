@@ -557,6 +557,7 @@ class Drafter:
         for reason, count in (sample.rejected + Counter(trial.rejected)).most_common():
             request.warn(f"at least {count} record(s) would be rejected: {sanitize_line(reason)}")
         return trial.apply(sampled) | {
+            "patients": sample.patients,
             # That of a classifier follows the draft's training settings.
             "tolerance": None if has_labels else round_to_two_digits(_TOLERANCE_SHARE * trial.baseline_nats),
             "min_improvement": round_to_two_digits(_MIN_IMPROVEMENT_SHARE * trial.baseline_nats),

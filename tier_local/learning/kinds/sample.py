@@ -103,6 +103,7 @@ class Sample:
         columns: The user's column names that the draft remembers.
         rows: The sampled records, with the values of the dictionary.
         records: The number of all usable records, as `sum_records` limits it.
+        patients: The number of their patients.
         rejected: The number of unusable records, by reason.
 
     Raises:
@@ -260,7 +261,7 @@ class Sample:
         require_enough_patients(len(records), self.rejected)
         self.rows = [fields for _, fields, _ in kept.values()]
         self._sites = [site for *_, site in kept.values() if site]
-        self.records = sum_records(records)
+        self.records, self.patients = sum_records(records), len(records)
         return constant if records.total() >= 2 * len(records) else set()
 
     def _choose_labels(self) -> None:

@@ -249,6 +249,7 @@ def draft(
             subgroups=groups,
         )
         settings = merge_settings(settings, suggest(request))
+        patients = settings.pop("patients", settings["hospital_size"])
         if start is not None:
             settings = _continue_from(start, settings, warn, freeze_a=freeze_a)
         if positive_label is not None or not (start and start.task):
@@ -263,7 +264,7 @@ def draft(
         if config is not None and folder is not None:
             settings = config.apply(settings, get_context_length(folder), warn, has_model=has_model)
         sites = {name for file in files if isinstance(file, PooledTable) for name in file.sites.values()}
-        size = max(1, (patients := settings["hospital_size"]) // max(1, len(sites)))
+        size = max(1, settings["hospital_size"] // max(1, len(sites)))
         settings = merge_settings(settings, {"hospital_size": size, "columns": {"site": site}})
         settings = packaged.fit(settings) if packaged else settings
         task = Task((parsed := Draft.parse(settings)).shorten().settings, cache)

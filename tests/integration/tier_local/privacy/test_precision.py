@@ -70,3 +70,10 @@ def test_a_review_shows_the_precision_and_notices_a_smaller_test_part(tmp_path: 
         review = site.hospital.review_task(spec, plan_grant(spec, "default"))
         assert any("40 test patients with 16 events" in line for line in review.description)
         assert ("small_test_part" in [each.code for each in review.warnings]) == is_smaller
+
+
+def test_a_plain_draft_plans_with_patients_and_not_with_their_visits() -> None:
+    visits = [row | {"age": row["age"] + year} for row in make_study(500) for year in range(4)]
+    task = collegium.draft(visits, kind=TABLE, private=False, warn=lambda _: None)
+    assert task.settings["hospital_size"] == 500
+    assert task.settings["data"]["test_share"] > 0.1

@@ -241,6 +241,7 @@ def _fit_records(request: DraftRequest, model: Path) -> DraftSettings:
     untrained = find_untrained_tokens(model, sample.added_tokens)
     return {
         "hospital_size": sum_records(stats.records),
+        "patients": len(stats.records),
         "data": section,
         "adapter": {"trainable_token_indices": untrained or None},
     }
