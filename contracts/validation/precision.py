@@ -131,7 +131,8 @@ def describe_precision(spec: TaskSpec, test_patients: float, hospitals: int, pat
         spec: The task, with its noise.
         test_patients: Those of all hospitals together.
         hospitals: The number that validate.
-        patients: All patients of the hospitals that train, to whom `data.test_share` applies.
+        patients: All patients of the hospitals that train, to whom `data.test_share` applies; 0 if that
+            share must not rise.
     """
     if not spec.can_validate:
         return "no validation, because privacy.max_validations is 0"

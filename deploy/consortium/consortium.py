@@ -166,8 +166,11 @@ class Consortium:
         policy, *_ = self.read_policies(next(iter(self.networks))).values()
         return describe_simulated_consent(policy, self.task.spec)
 
-    def describe_precision(self) -> str:
-        """Say what the validation can be expected to report, as a warning if that may be nothing."""
+    def describe_precision(self, *, is_continued: bool) -> str:
+        """Say what the validation can be expected to report, as a warning if that may be nothing.
+
+        A model that `is_continued` may have seen the training patients, so they are no remedy.
+        """
         spec, tested, patients = self.task.spec, 0, 0
         for network, folders in self.data_folders.items():
             for site, folder in folders.items():
@@ -178,7 +181,8 @@ class Consortium:
                     tested += everyone
         hospitals = sum(map(len, self.data_folders.values()))
         level = "" if estimate_precision(spec, tested, hospitals).is_within(PLANNED_WIDTH) else "warning: "
-        return f"{level}the validation will have {describe_precision(spec, tested, hospitals, patients)}"
+        movable = 0 if is_continued else patients
+        return f"{level}the validation will have {describe_precision(spec, tested, hospitals, movable)}"
 
     def list_relaxed_rules(self) -> list[str]:
         """Describe where the terms or any hospital's policy file are weaker than the defaults."""

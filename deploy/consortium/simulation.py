@@ -175,7 +175,7 @@ def simulate(
         on_error.pop_all()
     print_status(consortium.describe_consent())
     if validate:
-        print_status(consortium.describe_precision())
+        print_status(consortium.describe_precision(is_continued="start_from" in task.settings))
     try:
         with preloading, _start(task, consortium, malicious, deployed=deployed) as running:
             for result in running.play():

@@ -432,9 +432,10 @@ def _plan_validation(task: Task, patients: int, sites: int, warn: Callable[[str]
             spec = spec.model_copy(update={"data": spec.data.model_copy(update={"test_share": share})})
     tested = (share := spec.data.test_share) * patients
     level = "" if estimate_precision(spec, tested, hospitals).is_within(PLANNED_WIDTH) else "warning: "
+    movable = 0 if "start_from" in task.settings else patients
     warn(
         f"{level}a validation on {share:.0%} of this sample, at {hospitals} hospital(s), would have "
-        + describe_precision(spec, tested, hospitals, patients)
+        + describe_precision(spec, tested, hospitals, movable)
     )
     return task
 

@@ -52,8 +52,13 @@ def test_a_study_of_2000_patients_reports_an_auroc_and_prints_no_noisy_loss(tmp_
     assert f"≈{run.validation.overall.metrics['auroc'].value:.3f}" in html
     assert "<td>intercept</td>" in html
 
-    continued = collegium.draft(make_study(600), start_from=run.folder, warn=lambda _: None)
+    # A larger share would suffice, but would test the model on its own training patients.
+    lines: list[str] = []
+    continued = collegium.draft(make_study(1200), start_from=run.folder, rounds=1, warn=lines.append)
     assert continued.settings["data"]["test_share"] == 0.3
+    (warning,) = (each for each in lines if "AUROC" in each)
+    assert warning.startswith("warning")
+    assert "test_share" not in warning
 
 
 def test_a_draft_that_cannot_report_warns_and_keeps_its_patients_for_training() -> None:
