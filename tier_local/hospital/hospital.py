@@ -623,18 +623,22 @@ class Hospital:
             patients, subject = _EXAMPLE_PATIENTS, f"a hospital with {_EXAMPLE_PATIENTS:,} patients"
         if set(grant.uses).isdisjoint(ROUND_USES):
             return f"alone, {subject} has {describe_precision(spec, patients, 1, 0)}"
-        tested = self._find_test_share(spec, grant) * patients
-        return f"alone, {subject} has {describe_precision(spec, tested, 1, patients)}"
+        share = self._find_test_share(spec, grant)
+        registered = spec.model_copy(update={"data": spec.data.model_copy(update={"test_share": share})})
+        return f"alone, {subject} has {describe_precision(registered, share * patients, 1, patients)}"
 
     def _find_split_risks(self, spec: TaskSpec, grant: Grant) -> list[Risk]:
         share, planned = self._find_test_share(spec, grant), spec.data.test_share
-        if share >= planned or set(grant.uses).isdisjoint(ROUND_USES):
+        if share == planned or set(grant.uses).isdisjoint(ROUND_USES):
             return []
         message = (
             f"The task plans to test on {planned:.0%} of your patients, but {grant.dataset} was registered "
             f"with {share:.0%}. Approve it for a new data set, and register the records there."
         )
-        return [Risk("small_test_part", message)]
+        if share < planned:
+            return [Risk("small_test_part", message)]
+        message += " Otherwise fewer patients train, and a continued model may have seen its test patients."
+        return [Risk("large_test_part", message)]
 
     def _find_test_share(self, spec: TaskSpec, grant: Grant) -> float:
         """Return the share with which a grant's records were registered, or else the task's."""

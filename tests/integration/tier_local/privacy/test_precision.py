@@ -82,3 +82,18 @@ def test_a_plain_draft_plans_with_patients_and_not_with_their_visits() -> None:
     task = collegium.draft(visits, kind=TABLE, private=False, warn=lambda _: None)
     assert task.settings["hospital_size"] == 500
     assert task.settings["data"]["test_share"] > 0.1
+
+
+@pytest.mark.parametrize(("planned", "code"), [(0.1, "large_test_part"), (0.5, "small_test_part")])
+def test_a_review_counts_from_the_share_that_was_registered(
+    planned: float, code: str, tmp_path: Path
+) -> None:
+    task = DraftedTask(tmp_path / "task", TABLE, make_study(500))
+    (site := Site(tmp_path / "site")).join(task)
+    other = task.spec.model_copy(update={"data": task.spec.data.model_copy(update={"test_share": planned})})
+    own, review = (
+        site.hospital.review_task(each, plan_grant(each, "default")) for each in (task.spec, other)
+    )
+    assert code in [each.code for each in review.warnings]
+    (precision,) = (each for each in own.description if each.startswith("Precision"))
+    assert precision in review.description
