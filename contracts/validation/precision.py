@@ -88,7 +88,10 @@ def estimate_precision(spec: TaskSpec, test_patients: float, hospitals: int) -> 
     metric, *_ = metrics = list_metrics(data)
     if privacy := spec.privacy:
         std, _ = compute_noise_stds(data, privacy.validation_noise_multiplier, len(metrics))
-        variance = hospitals * std**2 * (len(list_risk_edges(data)) - 1 if predicts_risk(data) else 1)
+        variance = hospitals * std**2
+        if std and predicts_risk(data):
+            # Each bin's count is also rounded.
+            variance = (variance + hospitals / 12) * (len(list_risk_edges(data)) - 1)
     has_events = predicts_risk(data) or data.tags.has_censoring
     return ExpectedPrecision(
         metric,

@@ -97,6 +97,16 @@ def test_a_study_that_is_expected_to_report_does_so_with_the_expected_width(name
 
 
 @pytest.mark.parametrize("name", STUDIES)
+def test_a_result_has_the_limit_that_the_estimate_plans_with(name, random):
+    kind, *_ = STUDIES[name]
+    noise = CohortStatistics.total([summarize_privately(kind, [], NOISE).test] * SITES)
+    for patients in range(100, 1000, 5):
+        expected = estimate_precision(SimpleNamespace(data=kind.data, privacy=NOISE), patients, SITES)
+        withheld = find_imprecise_metrics(kind.data, noise.model_copy(update={"patients": patients}), SITES)
+        assert expected.is_within(MAX_WIDTH) == (expected.metric not in withheld)
+
+
+@pytest.mark.parametrize("name", STUDIES)
 def test_no_luck_of_the_noise_shows_a_metric_of_a_small_study(name, random):
     kind, draw, _ = STUDIES[name]
     expected = estimate_precision(SimpleNamespace(data=kind.data, privacy=NOISE), 120, SITES)
