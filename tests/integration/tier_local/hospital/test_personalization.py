@@ -321,7 +321,9 @@ def test_other_kinds_and_lora_are_personalized(case: str, tmp_path: Path) -> Non
         drafted = collegium.draft(rows, tmp_path / "model", private=case == "choices", **options)
     built = drafted.update(training={"steps": 10, "epochs": None}).build(tmp_path / "task")
     assert built.spec.data.kind == case
-    (site := Site(tmp_path / "site")).run("waive", "default", "--yes")
+    site = Site(tmp_path / "site")
+    if built.spec.privacy is None:
+        site.run("waive", "default", "--yes")
     site.approve(built.spec)
     site.hospital.check_dataset(
         built.spec, write_rows(tmp_path / "rows", rows), (), print, register=Registration()
