@@ -27,7 +27,7 @@ from nvflare.fuel.f3.cellnet.defs import ReturnCode as CellReturnCode
 from nvflare.fuel.f3.cellnet.utils import make_reply
 from nvflare.fuel.f3.message import Message as CellMessage
 from nvflare.private.admin_defs import Message, MsgHeader, ReturnCode
-from nvflare.private.defs import JobFailureMsgKey
+from nvflare.private.defs import CellMessageHeaderKeys, JobFailureMsgKey
 from nvflare.private.fed.utils.fed_utils import extract_participants
 from nvflare.private.scheduler_constants import ShareableHeader
 
@@ -121,11 +121,15 @@ def _tolerate_site_failures(job_id: str, fl_ctx: FLContext) -> None:
 def _handle_failure_report(report: CellMessage, engine: Any) -> CellMessage:
     """Pass a site's job failure report to NVFlare only if the job needs all of its sites.
 
-    Otherwise one site could end the job just before `_tolerate_site_failures` runs.
+    Otherwise one site could end the job just before `_tolerate_site_failures` runs. Such a job is only told
+    not to wait for the site: NVFlare would miss a process that died before the site's next heartbeat.
     """
     with contextlib.suppress(AttributeError, TypeError):
         job = _get_job(str(report.payload.get(JobFailureMsgKey.JOB_ID)), engine)
         if job.min_sites < len(_job_sites(job)):
+            site = engine.server.client_manager.clients.get(report.get_header(CellMessageHeaderKeys.TOKEN))
+            if site is not None and report.payload.get(JobFailureMsgKey.CODE):
+                engine.notify_dead_job(job.job_id, site.name, "its job process failed")
             return make_reply(CellReturnCode.OK)
     return engine.server.process_job_failure(report)
 

@@ -3,12 +3,13 @@
 import time
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 from nvflare.apis.fl_constant import RunProcessKey
 from nvflare.apis.shareable import Shareable
 from nvflare.private.admin_defs import Message
+from nvflare.private.defs import CellMessageHeaderKeys, JobFailureMsgKey, new_cell_message
 from nvflare.private.fed.server import job_runner
 from nvflare.private.fed.server.server_engine import ServerEngine
 
@@ -17,6 +18,7 @@ from tier_local.nvflare.patches.job_start import tolerate_missing_sites
 from tier_local.nvflare.scheduler import (
     InnerJobScheduler,
     _drop_lost_sites,
+    _handle_failure_report,
     _remove_stale_sessions,
 )
 
@@ -106,3 +108,21 @@ def test_a_job_waits_only_for_sites_that_it_needs_and_that_can_reply(
 
     assert {call.args[1] for call in engine.notify_dead_job.call_args_list} == dropped
     assert engine.job_runner.fail_run.called == fails
+
+
+@pytest.mark.parametrize(
+    ("token", "code", "min_sites", "dropped"),
+    [("T", 101, 1, ["a"]), ("T", 0, 1, []), ("forged", 101, 1, []), ("T", 101, 2, [])],
+)
+def test_a_job_stops_waiting_for_a_site_that_reports_a_failed_process(
+    token: str, code: int, min_sites: int, dropped: list[str]
+) -> None:
+    engine, job = MagicMock(), SimpleNamespace(job_id="job", min_sites=min_sites, deploy_map={"": ["a", "b"]})
+    engine.get_component().get_job.return_value = job
+    engine.server.client_manager.clients = {"T": SimpleNamespace(name="a")}
+    payload = {JobFailureMsgKey.JOB_ID: "job", JobFailureMsgKey.CODE: code}
+
+    _handle_failure_report(new_cell_message({CellMessageHeaderKeys.TOKEN: token}, payload), engine)
+
+    assert [call.args[1] for call in engine.notify_dead_job.call_args_list] == dropped
+    assert engine.server.process_job_failure.called == (min_sites == 2)
