@@ -22,6 +22,7 @@ from contracts.task.data import get_data_keys, is_builtin_kind
 from contracts.task.defaults import (
     PRIVATE_RATE_FACTOR,
     DraftSettings,
+    get_setting,
     limit_learning_rate,
     merge_settings,
 )
@@ -60,6 +61,10 @@ from tier_local.privacy.accounting import approximate_vote_noise
 DEFAULT_EPSILON = 8.0
 _PLAIN_POSITIVES = {("0", "1"), ("no", "yes"), ("n", "y"), ("false", "true"), ("negative", "positive")}
 _OPT_OUT = "pass --no-private (in Python, private=False), which each hospital must allow with a waiver"
+_PRIVATE_LORA_COST = (
+    "that costs quality: in the benchmark privacy.lora, a classifier keeps about three quarters of the "
+    "accuracy that it has with --no-private, and less unless a network's hospitals share their noise"
+)
 
 logger = logging.getLogger("collegium.draft")
 
@@ -468,6 +473,8 @@ def _report(task: Task, warn: Callable[[str], None]) -> None:
         warn(f"warning: {WAIVER_NOTICE}{'' if 'trainer' in task.settings['training'] else remedy}")
         return
     warn(f"training has differential privacy with ε = {privacy['epsilon']:g} per {privacy['unit']}")
+    if get_setting(task.settings, "adapter.freeze_a"):
+        warn(_PRIVATE_LORA_COST)
 
 
 def _name_columns(given: Mapping[str, object]) -> dict[str, str]:
