@@ -262,7 +262,9 @@ def _ignore_first_task(hospital: HostileParticipant) -> None:
     while time.monotonic() < end:
         _, task = hospital.send(ServerCommandNames.GET_TASK, seconds=_JOB_SECONDS)
         name = task.get_header(ReservedHeaderKey.TASK_ID)
-        first = first or name
+        if name and not first:
+            # A hospital that connects late gets no second task.
+            hospital.replies.append(first := name)
         if name != first:
             hospital.replies.append(hospital.fail_at(task))
             return
