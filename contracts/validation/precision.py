@@ -22,12 +22,12 @@ from contracts.validation.statistics import (
 MAX_WIDTH = 0.5
 """The limit of a metric's expected 95% interval. An AUROC without noise needs five events to meet it."""
 PLANNED_WIDTH = 0.4
-"""What a study should aim at, because its sizes vary by chance."""
+"""The interval width that a draft aims for: below `MAX_WIDTH`, because the test set's size varies."""
 DEFAULT_NETWORKS = 3
-"""Among which a draft and a simulation divide data that names no hospitals."""
+"""The number of networks in a draft's estimate and in a simulation, if the data names no hospitals."""
 
 _DEFAULT_EVENT_SHARE = 0.1
-"""Assumed if a task states none."""
+"""The share of patients with the event that the estimate assumes if a task states none."""
 _EVENT_VARIANCE, _NON_EVENT_VARIANCE = 0.08, 0.04
 """Hanley and McNeil's terms (Radiology 143, 1982), at an AUROC of 0.75."""
 _BIN_INFLUENCE = 0.22
@@ -57,7 +57,7 @@ _NAMES = {"auroc": "AUROC", "c_index": "C-index", "chrf": "chrF", "loss_nats": "
 
 @dataclass(frozen=True)
 class ExpectedPrecision:
-    """What a validation can be expected to give.
+    """The expected test events and interval width of a validation.
 
     Attributes:
         metric: The task's main metric.

@@ -113,31 +113,10 @@ def test_long_completions_with_strata_become_a_chat_task(
         for number in range(20)
     ]
     (tmp_path / "notes.json").write_text(json.dumps(rows))
-    drafted = collegium(
-        tmp_path,
-        "draft",
-        "notes.json",
-        ONE_EACH,
-        "--no-private",
-        "--model",
-        model,
-        *cache,
-        "--out",
-        "task.toml",
-    )
+    command = ("draft", "notes.json", ONE_EACH, "--no-private", "--model", model, "--out", "task.toml")
+    drafted = collegium(tmp_path, *command, *cache)
     assert drafted.returncode == 0, drafted.stderr
-    again = collegium(
-        tmp_path,
-        "draft",
-        "notes.json",
-        ONE_EACH,
-        "--no-private",
-        "--model",
-        model,
-        *cache,
-        "--out",
-        "task.toml",
-    )
+    again = collegium(tmp_path, *command, *cache)
     assert again.returncode == 2
     assert "--out task.toml" in again.stderr
     shown = collegium(tmp_path, "check", "task.toml", "notes.json", *cache, "--show", 3)
