@@ -1,13 +1,16 @@
 """Reads the hub's server-sent events, resuming after the last received event when the stream breaks."""
 
 import math
+import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import Self
 
 import httpx
 
 from collegium.client.session import Session
-from collegium.common.hub_errors import HubUnavailableError
+from collegium.common.hub_errors import HubError, HubUnavailableError
 from collegium.common.system.retry import backoff_delay_s
 from contracts.api.events import EventResponse
 
@@ -67,6 +70,10 @@ class EventStream:
             else:
                 self._wait(HubUnavailableError("the hub closed the event stream"))
 
+    def close(self) -> None:
+        """End ``batches`` at the next event or heartbeat. Thread-safe."""
+        self._end_s = -math.inf
+
     def _stream(self) -> Iterator[tuple[Event, ...]]:
         headers = {} if self.last_id is None else {"Last-Event-ID": str(self.last_id)}
         timeout = httpx.Timeout(min(READ_TIMEOUT_S, self._left_s()))
@@ -103,6 +110,55 @@ class EventStream:
 
     def _left_s(self) -> float:
         return max(0.01, self._end_s - time.monotonic())
+
+
+class EventWatcher:
+    """Follows the hub's events in a thread, so that a loop can sleep until the hub's state has changed.
+
+    A new or lost connection also counts as a change, because events may have been missed. Use it as a
+    context manager.
+
+    Args:
+        connect: Returns a session with the hub. It may raise ``HubError``, and is called again after errors.
+        is_relevant: Selects the events that count as a change.
+    """
+
+    def __init__(self, connect: Callable[[], Session], is_relevant: Callable[[Event], bool]) -> None:
+        self._connect, self._is_relevant = connect, is_relevant
+        self._changed, self._closed = threading.Event(), threading.Event()
+        self._stream: EventStream | None = None
+
+    def __enter__(self) -> Self:
+        threading.Thread(target=self._follow, name="hub events", daemon=True).start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._closed.set()
+        if self._stream is not None:
+            self._stream.close()
+
+    def wait(self, timeout_s: float) -> bool:
+        """Return True as soon as there is a change since the last call, or False after the timeout."""
+        if has_changed := self._changed.wait(timeout_s):
+            self._changed.clear()
+        return has_changed
+
+    def _follow(self) -> None:
+        failures = 0
+        while not self._closed.is_set():
+            # The caller's own requests fail in the same way, and it reports that.
+            with suppress(HubError):
+                self._stream = EventStream(self._connect(), reconnect_timeout_s=0)
+                for events in self._stream.batches():
+                    if self._closed.is_set():
+                        return
+                    failures = 0
+                    if not events or any(map(self._is_relevant, events)):
+                        self._changed.set()
+            if not failures:
+                self._changed.set()
+            failures += 1
+            self._closed.wait(backoff_delay_s(failures, _INITIAL_RETRY_DELAY_S))
 
 
 def _parse_event(fields: dict[str, str]) -> tuple[int, tuple[Event, ...]]:

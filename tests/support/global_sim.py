@@ -514,6 +514,8 @@ class Sim(MemoryConsortium):
                 TASK,
                 self.round_number,
                 hub=self.hub,
+                # The simulated hub changes only between ticks.
+                wait_for_event=lambda _: None,
                 mailbox=self.mailbox,
                 domain=DOMAIN,
                 clock=TickingClock(self),

@@ -1,4 +1,4 @@
-"""The coordinator's main loop: poll the round, request what is missing, relay valid replies.
+"""The coordinator's main loop: read the round, request what is missing, relay valid replies.
 
 The coordinator holds no essential state. Every tick starts from the round as the hub reports it, so a
 restarted coordinator requests only what is still missing, and nodes repeat their stored replies. If a node
@@ -14,7 +14,7 @@ Nodes are reached through ``Mailbox``, the hub through ``HttpHub`` and time thro
 """
 
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -48,9 +48,10 @@ from tier_global.rounds.exchange import (
 from tier_global.rounds.hub_client import HttpHub
 from tier_global.rounds.stages import STAGE_PHASES, Stage
 
-TICK_S = 0.25
+TICK_S = 0.1
+"""Minimum time between two ticks."""
 REPLY_WAIT_S = 2
-"""Timeout of the long poll for replies between two ticks. Retries can be delayed by this much."""
+"""How long to wait for a node's reply or the hub's event between two ticks. Retries can be this late."""
 WORK_WAIT_S = 10
 """The same timeout while every awaited node has its request, so that there is nothing to retry."""
 HUB_TIMEOUT_S = 120.0
@@ -109,6 +110,7 @@ class Coordinator:
         task: The task's number.
         round_number: The round's number within the task.
         hub: Client of the hub's API.
+        wait_for_event: Blocks until the hub announces a change, for at most the given seconds.
         mailbox: Transport to the nodes.
         domain: EIP-712 domain of the Rounds contract, for checking signatures.
         clock: Time source.
@@ -121,6 +123,7 @@ class Coordinator:
     task: int
     round_number: int
     hub: HttpHub
+    wait_for_event: Callable[[float], object]
     mailbox: Mailbox
     domain: Domain
     clock: Clock
@@ -157,8 +160,8 @@ class Coordinator:
     def run(self) -> Phase:
         """Drive the round until it closes, and return its last phase: final, rejected or aborted.
 
-        Blocks while it polls the hub, sends requests to the drawn nodes, validates their replies and submits
-        them to the hub. It also computes and uploads the aggregate.
+        Blocks while it follows the hub, sends requests to the drawn nodes, validates their replies and
+        submits them to the hub. It also computes and uploads the aggregate.
 
         Raises:
             AggregateMismatchError: The round descends from a forged model.
@@ -184,7 +187,7 @@ class Coordinator:
                     # After a task's last round, no later coordinator would store the aggregate.
                     if is_stored or view.phase is not Phase.FINAL or now_s - entered_s > HUB_TIMEOUT_S:
                         return view.phase
-                    self.clock.sleep(TICK_S)
+                    self.clock.sleep(REPLY_WAIT_S)
                     continue
                 if self._left_s() >= 0:
                     in_time_s = now_s
@@ -193,13 +196,14 @@ class Coordinator:
                         f"phase {view.phase.label} is overdue and the round is not being advanced"
                     )
                 self._tick(view)
-                self._wait_for_replies(view)
+                self._wait(view)
             except HubUnavailableError as error:
                 if now_s >= next_warning_s:
                     log.warning("%s", error)
                     next_warning_s = now_s + _WARNING_INTERVAL_S
                 if now_s - seen_s > HUB_TIMEOUT_S and self._left_s() < 0:
                     raise
+                self.wait_for_event(REPLY_WAIT_S)
             self.clock.sleep(TICK_S)
 
     def _detect_reorganisation(self, view: RoundResponse) -> None:
@@ -226,10 +230,12 @@ class Coordinator:
             self._send_requests(stage, nodes)
         self._absences.report(view, self._roster.is_connected)
 
-    def _wait_for_replies(self, view: RoundResponse) -> None:
-        """Block while the phase needs a node's reply, but only briefly if the hub might go on without it."""
+    def _wait(self, view: RoundResponse) -> None:
+        """Block until an awaited node replies or, if none was asked, until the hub's next event."""
         asked = {each.node for each in self._waiting.values() if STAGE_PHASES[each.stage] is view.phase}
-        if asked.isdisjoint(view.waiting_for):
+        may_appear = self._roster.is_identifying and not all(map(self._roster.is_connected, view.waiting_for))
+        if self._left_s() < 0 or (asked.isdisjoint(view.waiting_for) and not may_appear):
+            self.wait_for_event(REPLY_WAIT_S)
             return
         # Depending on the terms, the hub can end a phase without a minority.
         may_end_early = 2 * len(view.waiting_for) < len(view.seats)

@@ -169,6 +169,11 @@ class NodeRoster:
         self.node_id_cache.write({connection: node for node, connection in self._connections_by_node.items()})
         return reply.node
 
+    @property
+    def is_identifying(self) -> bool:
+        """Whether a connection has been asked for its identity, and has not replied yet."""
+        return bool(self._challenges)
+
     def owns(self, message_id: str) -> bool:
         """Return whether a message ID belongs to an identity challenge that a node has not replied to yet."""
         return message_id in self._challenges

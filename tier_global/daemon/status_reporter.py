@@ -11,6 +11,8 @@ from typing import NoReturn
 
 import collegium
 from collegium.client.api import Client
+from collegium.client.events import EventWatcher
+from collegium.common.hub_errors import HubUnavailableError
 from collegium.common.system.checks import RENEWAL_WINDOW_DAYS
 from collegium.common.system.clock import Clock
 from collegium.common.system.forking import keep_fork_server
@@ -41,8 +43,9 @@ MAX_REFRESH_INTERVAL_S = 300.0
 _HUB_TIMEOUT_S = 20.0
 """Short, so that a silent hub does not make the hospitals take their node for disconnected."""
 _MAX_BACKOFF_S = 60.0
-_TASK_POLL_INTERVAL_S = 15.0
-_TRACK_INTERVAL_S = 10.0
+_HOSPITALS_INTERVAL_S = 10.0
+"""Interval between exchanges with the network's server. The hub's events do not cover hospitals."""
+_TASK_EVENTS = ("task.", "round.closed", "round.voided", "chain.")
 _WAKE_INTERVAL_S = 1.0
 
 log = logging.getLogger("collegium.node")
@@ -170,10 +173,11 @@ def report_forever(config: NodeConfig) -> NoReturn:
             end_task = partial(_end_task, config, step, task, request_token(with_current_key()))
             call_in_sandbox(config, end_task, NoneType, 3 * MAX_JOB_S)
 
-    def repeat(run_once: Callable[[], None], interval_s: float) -> None:
+    def start_due_work() -> NoReturn:
         while True:
-            run_once()
-            clock.sleep(interval_s)
+            starter.run_once(tracker)
+            scheduler.run_once(tracker.views)
+            clock.sleep(_WAKE_INTERVAL_S)
 
     with closing(NetworkQuery(config)) as network:
         starter = TaskStarter(with_current_key, slots, threads.start, clock)
@@ -183,16 +187,13 @@ def report_forever(config: NodeConfig) -> NoReturn:
         steps = {"validate": config.validates_models, "deliver": config.delivers_models}
         scheduler = TaskEndScheduler(
             config.address,
-            cache(lambda: connect_chain(config)),
             {step: partial(start_step, step) for step, is_on in steps.items() if is_on},
             tracker.awaits_delivery,
             threads.start,
             clock,
         )
-        threads.start("track", partial(_track_and_report, config, tracker, reporter, clock))
-        threads.start("start tasks", partial(repeat, partial(starter.run_once, tracker), _WAKE_INTERVAL_S))
-        if any(steps.values()):
-            threads.start("end tasks", partial(repeat, scheduler.run_once, _TASK_POLL_INTERVAL_S))
+        threads.start("track", partial(_track_and_report, config, tracker, reporter, login, clock))
+        threads.start("start work", start_due_work)
         # The node restarts this process.
         threads.raise_first_error()
 
@@ -206,17 +207,26 @@ def _end_task(config: NodeConfig, step: str, task: int, token: str, backend: Inn
 
 
 def _track_and_report(
-    config: NodeConfig, tracker: TaskTracker, reporter: StatusReporter, clock: Clock
+    config: NodeConfig, tracker: TaskTracker, reporter: StatusReporter, login: HubLogin, clock: Clock
 ) -> NoReturn:
+    def connect() -> Client:
+        try:
+            return login.connect()
+        except EXPECTED_ERRORS as error:
+            raise HubUnavailableError("the node is not signed in") from error
+
     decisions, reported, report_at_s = Decisions(config.file), None, -math.inf
-    while True:
-        version = decisions.read_version()
-        tracker.run_once()
-        tasks = tuple(each.to_report() for each in tracker.tasks)
-        if config.reports_status and (tasks != reported or clock.monotonic_s() >= report_at_s):
-            reported, report_at_s = tasks, clock.monotonic_s() + POLL_INTERVAL_S
-            reporter.run_once(tasks)
-        # An operator who has just decided is waiting to see the effect.
-        track_at_s = clock.monotonic_s() + _TRACK_INTERVAL_S
-        while clock.monotonic_s() < track_at_s and decisions.read_version() == version:
+    version, track_at_s = None, -math.inf
+    with EventWatcher(connect, lambda event: event.kind.startswith(_TASK_EVENTS)) as events:
+        while True:
+            earlier, version = version, decisions.read_version()
+            has_changed = events.wait(0) or version != earlier
+            if has_changed or clock.monotonic_s() >= track_at_s:
+                tracker.run_once(has_changed=has_changed)
+                tasks = tuple(each.to_report() for each in tracker.tasks)
+                if config.reports_status and (tasks != reported or clock.monotonic_s() >= report_at_s):
+                    reported, report_at_s = tasks, clock.monotonic_s() + POLL_INTERVAL_S
+                    reporter.run_once(tasks)
+                track_at_s = clock.monotonic_s() + _HOSPITALS_INTERVAL_S
+            # This also limits the work that a flood of events can cause.
             clock.sleep(_WAKE_INTERVAL_S)

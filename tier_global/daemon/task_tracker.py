@@ -35,7 +35,8 @@ from tier_global.node.lifecycle import (
 )
 from tier_global.rounds.chain_view import JsonRpcChainView
 
-_TEMPLATES_INTERVAL_S = 60.0
+_READ_INTERVAL_S = 60.0
+"""Interval of reading without an event: templates have none, and the hub could withhold the others."""
 _MAX_TEMPLATES = 8
 """The hub alone chooses them, so they must not displace the council's tasks."""
 _REPORTED_CAUSES: tuple[WaitCause, ...] = (
@@ -82,11 +83,16 @@ class TaskTracker:
         self._said: dict[int, OperatorDecision | None] = {}
         self._specs: dict[str, TaskSpec] = {}
         self._templates = [each.offer.spec_digest for each in self.tasks if each.offer.task is None]
-        self._templates_due_s = -math.inf
+        self._read_due_s = -math.inf
         self._hub_waits: dict[int, Sequence[Wait]] = {}
         self._outages: list[tuple[str | None, Wait]] = []
         """Each with the digest of the only file that it concerns, if any."""
         self._logged: dict[str, str] = {}
+
+    @property
+    def views(self) -> dict[int, TaskView]:
+        """The state of every task on chain when it was last read, by number."""
+        return dict(self._views)
 
     def find_spec(self, digest: str) -> TaskSpec | None:
         """Return the spec of an open task, if the node has downloaded it."""
@@ -104,18 +110,26 @@ class TaskTracker:
             each.key == task and wait.cause == "undelivered" for each in self.tasks for wait in each.own_waits
         )
 
-    def run_once(self) -> None:
-        """Update the list, give the hospitals the offers, and store it. A party that fails becomes a wait."""
+    def run_once(self, *, has_changed: bool = True) -> None:
+        """Update the list, give the hospitals the offers, and store it. A party that fails becomes a wait.
+
+        Args:
+            has_changed: False if neither the hub nor the operator has announced a change since the last call.
+                Then only the hospitals are asked, unless the last reading failed or is a minute old.
+        """
+        must_read = has_changed or bool(self._outages) or self._clock.monotonic_s() >= self._read_due_s
         self._outages = []
-        with self._reaching("chain", "read the tasks from the chain"):
-            self._read_chain()
+        if must_read:
+            with self._reaching("chain", "read the tasks from the chain"):
+                self._read_chain()
         if self._outages and not self._views:
             # After a restart, the stored list is all that the node knows.
             tasks = [each.model_copy(update={"own_waits": ()}) for each in self.tasks]
         else:
-            with self._reaching("network", "store a decision", "failed"):
-                self._mark_done()
-            self._read_hub()
+            if must_read:
+                with self._reaching("network", "store a decision", "failed"):
+                    self._mark_done()
+                self._read_hub()
             tasks = self._list_tasks()
         with self._reaching("network", "offer the tasks to the hospitals", "server_unreachable"):
             self._exchange(tasks)
@@ -172,8 +186,8 @@ class TaskTracker:
                 # A delivery needs the hub too, so its outage must be noticed.
                 if not view.is_over or self.awaits_delivery(number):
                     self._read_lifecycle(number, view)
-            if self._clock.monotonic_s() >= self._templates_due_s:
-                self._templates_due_s = self._clock.monotonic_s() + _TEMPLATES_INTERVAL_S
+            if self._clock.monotonic_s() >= self._read_due_s:
+                self._read_due_s = self._clock.monotonic_s() + _READ_INTERVAL_S
                 self._read_templates()
 
     def _read_lifecycle(self, task: int, view: TaskView) -> None:

@@ -138,7 +138,7 @@ def _deliver(
     state: TaskView,
     download: AbstractContextManager[tuple[TaskSpec, Path]],
 ) -> None:
-    if task not in select_deliveries(_read_tasks(connect_chain(config), {}, 0), config.address):
+    if task not in select_deliveries(_read_tasks(connect_chain(config)), config.address):
         return
     file, done = _get_delivered_file(config, task, state), read_delivered(config, task, state)
     sites = [each for each in backend.status().sites if each.name not in done]
@@ -192,13 +192,8 @@ def is_settled(state: TaskView, now_unix_s: float) -> bool:
     return state.is_over and now_unix_s > state.ended_unix_s + state.terms.appeal_s + _CLOCK_MARGIN_S
 
 
-def _read_tasks(
-    chain: JsonRpcChainView, known: Mapping[int, TaskView], now_unix_s: float
-) -> dict[int, TaskView]:
-    return {
-        task: known[task] if task in known and is_settled(known[task], now_unix_s) else chain.task(task)
-        for task in range(1, chain.read(int, "Tasks", "taskCount") + 1)
-    }
+def _read_tasks(chain: JsonRpcChainView) -> dict[int, TaskView]:
+    return {task: chain.task(task) for task in range(1, chain.read(int, "Tasks", "taskCount") + 1)}
 
 
 def _has_final_model(state: TaskView, node: str) -> bool:
@@ -250,7 +245,6 @@ class TaskEndScheduler:
 
     Args:
         node: The node's address.
-        connect: Returns the view of the chain.
         steps: Functions of a task's number, by verb. Each is retried on its own. A restart repeats them.
         awaits_delivery: Given a task's number, returns whether a hospital still lacks its model.
         start_thread: Runs a task's steps in the background.
@@ -260,28 +254,24 @@ class TaskEndScheduler:
     def __init__(
         self,
         node: str,
-        connect: Callable[[], JsonRpcChainView],
         steps: Mapping[str, Callable[[int], None]],
         awaits_delivery: Callable[[int], bool],
         start_thread: StartThread,
         clock: Clock,
     ) -> None:
-        self._node, self._connect, self._steps, self._clock = node, connect, steps, clock
+        self._node, self._steps, self._clock = node, steps, clock
         self._awaits_delivery, self._start_thread = awaits_delivery, start_thread
-        self._states: dict[int, TaskView] = {}
+        self._states: Mapping[int, TaskView] = {}
         self._finished: set[tuple[str, int, str]] = set()
         """The step, the task and its model."""
         self._retries = Retries(clock, _FIRST_BACKOFF_S, _MAX_BACKOFF_S)
 
-    def run_once(self) -> None:
-        """Start the steps that are due. Expected errors are logged, and retried with backoff."""
-        self._retries.attempt("list the finished tasks", self._update_states)
+    def run_once(self, states: Mapping[int, TaskView]) -> None:
+        """Start these tasks' due steps. Expected errors are logged, and retried with backoff."""
+        self._states = states
         for task in self._states:
             if steps := [step for step in self._steps if self._is_due(step, task)]:
                 self._start_thread(f"end task {task}", partial(self._attempt, steps, task))
-
-    def _update_states(self) -> None:
-        self._states = _read_tasks(self._connect(), self._states, self._clock.now_unix_s())
 
     def _is_due(self, step: str, task: int) -> bool:
         state = self._states[task]

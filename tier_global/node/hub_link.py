@@ -3,6 +3,7 @@
 import json
 import math
 import shutil
+import threading
 import time
 from collections.abc import Callable
 from http import HTTPStatus
@@ -51,7 +52,7 @@ _SIGN_IN_BACKOFF_S = 30.0
 
 
 class HubLogin:
-    """A long-running process's client of the hub, which signs in again when it must.
+    """A long-running process's client of the hub, which signs in again when it must. Thread-safe.
 
     Args:
         sign_in: Returns a newly authenticated client.
@@ -62,20 +63,21 @@ class HubLogin:
         self._sign_in, self._clock = sign_in, clock
         self._result: Client | HubError | TierGlobalError | None = None
         self._renew_at_s = -math.inf
+        self._lock = threading.Lock()
 
     def connect(self) -> Client:
         """Return the client. After a failed sign-in, raise its error for a while instead of retrying."""
-        if (now_s := self._clock.monotonic_s()) >= self._renew_at_s:
-            if isinstance(self._result, Client):
-                self._result.close()
-            try:
-                self._result, self._renew_at_s = self._sign_in(), now_s + SIGN_IN_INTERVAL_S
-            except (HubError, TierGlobalError) as error:
-                self._result, self._renew_at_s = error, now_s + _SIGN_IN_BACKOFF_S
-        if isinstance(self._result, Exception):
-            raise self._result.with_traceback(None)
-        assert self._result is not None
-        return self._result
+        with self._lock:
+            if (now_s := self._clock.monotonic_s()) >= self._renew_at_s:
+                # The old client is not closed, because another thread may be reading events with it.
+                try:
+                    self._result, self._renew_at_s = self._sign_in(), now_s + SIGN_IN_INTERVAL_S
+                except (HubError, TierGlobalError) as error:
+                    self._result, self._renew_at_s = error, now_s + _SIGN_IN_BACKOFF_S
+            if isinstance(self._result, Exception):
+                raise self._result.with_traceback(None)
+            assert self._result is not None
+            return self._result
 
     def handle_error(self, error: Exception) -> None:
         """Sign in again at the next use if this error says that the hub no longer accepts the token."""

@@ -10,6 +10,7 @@ import httpx
 
 from collegium.client import artifacts
 from collegium.client.api import Client
+from collegium.client.events import EventWatcher
 from collegium.client.session import Session, parse_response
 from collegium.common.http.deadline import deadline
 from collegium.common.hub_errors import HubError, HubRejectedError
@@ -105,6 +106,10 @@ class HttpHub(HttpStore):
     def round(self, task: int, round_number: int) -> RoundResponse:
         """Fetch a round's current state as the hub has indexed it."""
         return parse_response(RoundResponse, self._api.get(f"/v1/tasks/{task}/rounds/{round_number}"))
+
+    def watch_task(self, task: int) -> EventWatcher:
+        """Return a watcher of a task's events, and of those of the whole chain, such as a reorganisation."""
+        return EventWatcher(lambda: self._api, lambda event: event.task in (task, None))
 
     def spec_digest(self, task: int) -> str:
         """Fetch the digest of the task's spec."""

@@ -45,11 +45,13 @@ def coordinate(grid: Grid, context: Context) -> None:
     configure_logging()
     journal = os.environ.get(JOURNAL_VARIABLE)
     task, round_number = _number(context, "task"), _number(context, "round")
-    with _scratch_folder(task) as folder:
+    hub = HttpHub(_variable(URL_VARIABLE), _file(TOKEN_VARIABLE).decode().strip())
+    with _scratch_folder(task) as folder, hub.watch_task(task) as events:
         Coordinator(
             task,
             round_number,
-            hub=HttpHub(_variable(URL_VARIABLE), _file(TOKEN_VARIABLE).decode().strip()),
+            hub=hub,
+            wait_for_event=events.wait,
             mailbox=FlowerMailbox(grid, ReplyFetcher.from_grid(grid), Clock()),
             domain=Deployment.parse(_file(DEPLOYMENT_VARIABLE)).rounds_domain,
             clock=Clock(),

@@ -13,7 +13,7 @@ import httpx
 import pytest
 
 from collegium.client.api import Client
-from collegium.client.events import Event, EventStream
+from collegium.client.events import Event, EventStream, EventWatcher
 from collegium.common.hub_errors import HubRejectedError, HubUnavailableError
 from collegium.common.system import forking
 from contracts.api.identity import Role
@@ -68,10 +68,10 @@ class Hub:
             self._process.kill()
             self._process.wait(DEADLINE_S)
 
-    def publish_events(self, count: int) -> None:
+    def publish_events(self, count: int, task: int = 1) -> None:
         for _ in range(count):
             with self.database.write() as unit:
-                unit[StreamRepository].append(Announcement("round.training", task=1, round=1), 0)
+                unit[StreamRepository].append(Announcement("round.training", task=task, round=1), 0)
 
     def token(self, role: Role) -> str:
         return self.tokens.issue(role, role)
@@ -169,3 +169,23 @@ def test_unknown_token_is_rejected(hub: Hub) -> None:
     with Client(hub.url, "nobody") as api, pytest.raises(HubRejectedError) as refused:
         next(api.events())
     assert refused.value.status == 401
+
+
+def test_a_watcher_wakes_for_relevant_events_and_whenever_it_may_have_missed_one(hub: Hub) -> None:
+    seen: list[int | None] = []
+
+    def is_relevant(event: Event) -> bool:
+        seen.append(event.task)
+        return event.task == 1
+
+    with Client(hub.url, hub.token("auditor")) as client, EventWatcher(lambda: client, is_relevant) as events:
+        assert events.wait(DEADLINE_S), "connected"
+        hub.publish_events(2, task=2)
+        eventually(lambda: seen == [2, 2])
+        assert not events.wait(0)
+        hub.publish_events(1)
+        assert events.wait(DEADLINE_S)
+        hub.kill()
+        assert events.wait(DEADLINE_S), "disconnected"
+        hub.start()
+        assert events.wait(DEADLINE_S), "connected again"

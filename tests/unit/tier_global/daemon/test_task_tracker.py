@@ -60,6 +60,23 @@ def test_a_signature_just_after_the_chain_was_read_is_no_refusal(node: Node) -> 
     assert node.track(lambda _: VIEW) == "refused"
 
 
+def test_without_an_event_the_chain_is_read_only_after_a_failure_or_a_minute(tmp_path: Path) -> None:
+    config, clock = Node(tmp_path).config, Mock(monotonic_s=lambda: 0, now_unix_s=lambda: 0)
+    chain, offer = Mock(read=Mock(return_value=0)), Mock(return_value=NETWORK)
+    login = Mock(connect=lambda: Mock(task_templates=list))
+    tracker = TaskTracker(config, lambda: chain, login, offer, clock)
+
+    def count_reads(*, has_changed: bool = False) -> int:
+        chain.read.reset_mock()
+        tracker.run_once(has_changed=has_changed)
+        return chain.read.call_count
+
+    assert [count_reads(), count_reads(), count_reads(has_changed=True)] == [1, 0, 1]
+    assert offer.call_count == 3, "the hospitals are asked every time"
+    clock.monotonic_s, chain.read.side_effect = lambda: 60, [ChainUnavailableError("down"), 0]
+    assert [count_reads(), count_reads(), count_reads()] == [1, 1, 0]
+
+
 def test_an_old_view_does_not_use_up_a_new_approval(node: Node) -> None:
     node.decisions.delete(1)
     node.track(lambda _: node.signed)

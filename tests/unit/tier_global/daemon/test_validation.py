@@ -35,27 +35,26 @@ def build_task(**changes: object) -> SimpleNamespace:
 def test_each_finished_task_is_validated_once_and_a_failure_blocks_no_other() -> None:
     tasks = [build_task(), build_task(), build_task(is_over=False), build_task(approved=[])]
     tasks += [build_task(parent_digest="initial"), build_task(ended_unix_s=NOW_S - 8 * DAY_S)]
-    chain = SimpleNamespace(read=lambda *_: len(tasks), task=lambda number: tasks[number - 1])
     clock = SimpleNamespace(now_unix_s=lambda: NOW_S, monotonic_s=lambda: 0)
     validate = Mock(side_effect=[InnerJobError("no hospital is connected"), *[None] * 4])
     steps = {"validate": validate, "deliver": (delivered := []).append}
     awaited: set[int] = set()
     scheduler = validation.TaskEndScheduler(
-        "node", lambda: chain, steps, awaited.__contains__, lambda _, work: work(), clock
+        "node", steps, awaited.__contains__, lambda _, work: work(), clock
     )
-    scheduler.run_once()
+    scheduler.run_once(dict(enumerate(tasks, 1)))
     tasks[2].is_over = True
-    scheduler.run_once()
+    scheduler.run_once(dict(enumerate(tasks, 1)))
     clock.monotonic_s = lambda: 3600
-    scheduler.run_once()
-    scheduler.run_once()
+    scheduler.run_once(dict(enumerate(tasks, 1)))
+    scheduler.run_once(dict(enumerate(tasks, 1)))
     assert [each.args[0] for each in validate.call_args_list] == [1, 2, 3, 1]
     assert delivered == [1, 2, 3]
     awaited.add(6)
-    scheduler.run_once()
+    scheduler.run_once(dict(enumerate(tasks, 1)))
     assert (delivered[3:], validate.call_count) == ([6], 4), "only a delivery goes on after a week"
     tasks[1] = build_task(parent_digest="restored by voiding a round")
-    scheduler.run_once()
+    scheduler.run_once(dict(enumerate(tasks, 1)))
     assert delivered[4:] == [2]
 
 
@@ -67,14 +66,14 @@ def test_of_tasks_with_one_spec_only_the_last_model_is_delivered() -> None:
 
 
 def test_a_slow_validation_delays_no_other_tasks_model() -> None:
-    chain = SimpleNamespace(read=lambda *_: 2, task=lambda _: build_task())
+    tasks = [build_task(), build_task()]
     clock = SimpleNamespace(now_unix_s=lambda: NOW_S, monotonic_s=lambda: 0)
     has_gpu, delivered = threading.Event(), queue.SimpleQueue[int]()
     steps = {"validate": lambda task: task == 2 or has_gpu.wait(60), "deliver": delivered.put}
-    scheduler = validation.TaskEndScheduler("node", lambda: chain, steps, bool, Threads().start, clock)
-    scheduler.run_once()
+    scheduler = validation.TaskEndScheduler("node", steps, bool, Threads().start, clock)
+    scheduler.run_once(dict(enumerate(tasks, 1)))
     assert delivered.get(timeout=30) == 2
-    scheduler.run_once()
+    scheduler.run_once(dict(enumerate(tasks, 1)))
     has_gpu.set()
     assert delivered.get(timeout=30) == 1
 
