@@ -35,6 +35,9 @@ def simulate(
     baselines: Annotated[
         bool, typer.Option("--baselines", help="Also train each network alone, and centrally.")
     ] = False,
+    learning_curve: Annotated[
+        bool, typer.Option("--learning-curve", help="Evaluate each round's model on the pooled test records.")
+    ] = False,
     personalize: Annotated[
         bool, typer.Option("--personalize", help="Then fine-tune at each hospital, and show what it gains.")
     ] = False,
@@ -107,6 +110,7 @@ def simulate(
         external=external or None,
         validate=validate,
         baselines=baselines,
+        learning_curve=learning_curve,
         personalize=personalize,
         terms=parse_term_assignments(term or ()),
         policy=dict(map(_parse_policy_change, policy or ())),
@@ -124,11 +128,13 @@ def simulate(
         "rounds": [each.model_dump(mode="json") for each in run.rounds],
         "relaxed_rules": run.relaxed_rules,
         "validation": run.validation and run.validation.model_dump(mode="json"),
+        "learning_curve": (curve := run.learning_curve) and json.loads(curve.model_dump_json()),
         "study_report": study,
         "hospitals": {name: json.loads(each.model_dump_json()) for name, each in comparisons.items()},
     }
     cache = "" if model_cache == DEFAULT_CACHE else f" --model-cache {model_cache}"
     lines = [
+        *([f"{curve}\n"] if curve else []),
         *([f"{run.validation}\nstudy report: {study}\n"] if run.validation else []),
         *(f"{name}\n{each}\n" for name, each in comparisons.items()),
         *(f"relaxed: {rule}" for rule in run.relaxed_rules),

@@ -161,6 +161,11 @@ class Consortium:
         """Count the lines of a hospital's training file."""
         return count_lines(self.data_folders[network][site] / TRAINING_FILE)
 
+    def list_test_files(self) -> list[Path]:
+        """Return the hospitals' files of test records, except empty ones."""
+        files = (folder / TEST_FILE for each in self.data_folders.values() for folder in each.values())
+        return [file for file in files if file.exists() and file.stat().st_size]
+
     def describe_consent(self) -> str:
         """Say what the hospitals granted the task, and whether they had to waive differential privacy."""
         policy, *_ = self.read_policies(next(iter(self.networks))).values()

@@ -7,6 +7,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import count
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
 
 from collegium.common.cli.output import print_status, progress_bars
@@ -14,15 +15,15 @@ from contracts.task.parent import Parent
 from contracts.task.training import MIN_MASKING_SITES
 from deploy.consortium.consortium import MIN_NETWORKS, Consortium, RoundResult
 from deploy.consortium.in_process import InProcessConsortium, draw_networks
-from deploy.consortium.layout import RunLayout
+from deploy.consortium.layout import RunLayout, write_json
 from deploy.consortium.partition import DataFolders, Partitioner, find_hospitals, write_partition
 from deploy.consortium.poison import POISONING_BACKEND
 from tier_local.common.errors import InvalidInputError
 from tier_local.common.files import make_output_folder
 from tier_local.learning.data.mapping import TomlSource
-from tier_local.learning.data.records import TRAINING_FILE
+from tier_local.learning.data.records import TEST_FILE, TRAINING_FILE
 from tier_local.learning.data.tables import DataSource
-from tier_local.learning.evaluation.results import FEDERATED
+from tier_local.learning.evaluation.results import BASE, FEDERATED, LOSS, ROUND_PREFIX
 from tier_local.learning.run import HOSPITALS_FOLDER, RoundSummary, Run
 from tier_local.learning.tasks.check import CheckResult
 from tier_local.learning.tasks.task import Task
@@ -56,6 +57,7 @@ def simulate(
     external: DataSource | None = None,
     validate: bool = True,
     baselines: bool | Collection[str] = False,
+    learning_curve: bool = False,
     personalize: bool = False,
     terms: Mapping[str, object] | None = None,
     policy: Mapping[str, object] | None = None,
@@ -95,14 +97,17 @@ def simulate(
             networks; without any, they are one hospital.
         validate: Evaluate the final model on every hospital's test patients. `Run.validation` has the result.
         baselines: Also train centrally, and each network alone; or only the networks with these names.
+        learning_curve: Evaluate each round's model and any baselines on the hospitals' pooled test records.
+            `Run.learning_curve` has the result, and `learning-curve.png` its plot.
         personalize: Let each hospital fine-tune the final model, and compare it with training alone on its
             own test patients. `Run.hospitals` has the results.
         terms: Changes to the task's terms, such as `{"proposers": 2, "tolerance": 0.5}`.
         policy: Changes to every hospital's policy, such as `{"min_group_records": 1}`.
         hospital_policies: Further changes for single hospitals, by `NETWORK/HOSPITAL`.
         malicious: The networks that reverse and boost their updates, and vote against all others.
-        deployed: Start NVFlare, Flower, the hub and a chain, and verify the rounds. Needs a source checkout.
-            A `LocalDeployment` keeps running afterwards. Its folder replaces `out`, and keeps the records.
+        deployed: Start NVFlare, Flower, the hub and a chain, verify the rounds, and write `report.json`.
+            Needs a source checkout. A `LocalDeployment` keeps running afterwards. Its folder replaces `out`,
+            and keeps the records.
         out: A new folder for the run. Default: the first of `run`, `run-2`, … that does not exist.
         threads: CPU threads for each hospital. They change the result by rounding, whereas the number of
             hospitals that work at once does not. Default: 1, and all cores for `baselines` and `personalize`.
@@ -168,6 +173,8 @@ def simulate(
         _require_daily_limits(consortium)
         if personalize:
             consortium.require_test_records()
+        if learning_curve and not consortium.list_test_files():
+            raise InvalidInputError(f"a learning curve needs test records, but no hospital has a {TEST_FILE}")
         relaxed = consortium.list_relaxed_rules()
         run = Run.create(
             layout.folder, built.spec, model_cache=cache, columns=task.columns, relaxed_rules=relaxed
@@ -176,25 +183,33 @@ def simulate(
     print_status(consortium.describe_consent())
     if validate:
         print_status(consortium.describe_precision(is_continued="start_from" in task.settings))
-    try:
+    with ExitStack() as cleanup:
+        if owns_folder:
+            cleanup.callback(_delete_private_files, consortium)
+        round_models = Path(cleanup.enter_context(TemporaryDirectory(dir=run.folder)))
         with preloading, _start(task, consortium, malicious, deployed=deployed) as running:
             for result in running.play():
                 _save_round(run, result)
+                if learning_curve:
+                    (round_models / f"{result.number}.safetensors").write_bytes(result.model.data)
                 print_status(str(run.rounds[-1]))
             if len(run.rounds) < built.terms.rounds:
                 print_status("stopped early: the validation loss no longer improved enough")
             is_trained = result.model.digest != built.spec.initial_adapter_digest
             if validate and is_trained and (validation := running.validate(result.model)):
                 run.add_validation(validation)
+            report = None if isinstance(running, InProcessConsortium) else running.report()
         # These train one model at a time.
         consortium = replace(consortium, threads=threads or min(_MAX_THREADS, count_cores()))
         if baselines:
             _add_baselines(run, consortium, alone)
+        if learning_curve:
+            _add_learning_curve(run, consortium, round_models)
         if personalize:
             add_hospital_runs(run, consortium, result.model, task.columns)
-    finally:
-        if owns_folder:
-            _delete_private_files(consortium)
+    if report is not None:
+        report = report.model_copy(update={"test_set": run.learning_curve, "validation": run.validation})
+        write_json(layout.report, report.model_dump(mode="json"))
     return run
 
 
@@ -401,6 +416,19 @@ def _add_baselines(run: Run, consortium: Consortium, alone: Collection[str]) -> 
         for name, adapter in Baselines(consortium, update).train(alone):
             run.add_adapter(name, adapter)
             print_status(f"trained the baseline: {name}")
+
+
+def _add_learning_curve(run: Run, consortium: Consortium, round_models: Path) -> None:
+    """Evaluate the base model, the rounds' models in this folder and any baselines, and plot the result."""
+    earlier = {
+        f"{ROUND_PREFIX}{each.round}": round_models / f"{each.round}.safetensors" for each in run.rounds[:-1]
+    }
+    print_status("evaluating each round's model on the hospitals' test records")
+    found = run.evaluate(consortium.list_test_files(), compare=earlier, num_generated=0)
+    in_order = {name: found.models[name] for name in (BASE, *earlier, FEDERATED)} | found.models
+    curve = found.model_copy(update={"models": in_order}).select(*dict.fromkeys([found.metrics[0], LOSS]))
+    run.add_learning_curve(curve)
+    curve.plot_rounds(consortium.layout.learning_curve)
 
 
 def add_hospital_runs(

@@ -139,9 +139,9 @@ def demo(
     # OpenMP reads this when PyTorch is imported. Spinning threads would take the cores from the hospitals.
     os.environ.setdefault("OMP_WAIT_POLICY", "passive")
     os.environ.setdefault("HF_HUB_DISABLE_TELEMETRY", "1")
-    from rich.console import Console
 
     from deploy.consortium.deployed.consortium import LocalDeployment
+    from deploy.consortium.deployed.report import DeploymentReport
     from deploy.consortium.partition import name_networks
     from deploy.consortium.poison import BREAKING_BACKEND, POISONING_BACKEND
     from deploy.demo.custom_data import DEMO_MODEL, CustomData
@@ -171,7 +171,11 @@ def demo(
         _managed_processes(),
         closing(LocalDeployment(layout, money, proxy, inner_backends)) as deployment,
     ):
-        run_demo(chosen, options, deployment).print(Console(highlight=False))
+        run = run_demo(chosen, options, deployment)
+        typer.echo(f"{run.learning_curve}\n")
+        if (validation := run.validation) and validation.overall.metrics:
+            typer.echo(f"The final model, validated at the hospitals:\n{validation}\n")
+        typer.echo(DeploymentReport.load(layout.report))
         if private:
             typer.echo(_describe_privacy_spent(layout))
         typer.echo(f"Adapter (PEFT): {layout.result}")

@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Literal
 
 from collegium.common.system import forking
+from deploy.consortium.deployed.report import DeploymentReport
 from deploy.consortium.deployed.services import BIN
 from deploy.consortium.layout import RunLayout
-from deploy.demo.report import DemoReport
 from tests.bench._engine_job import FOLDER_VARIABLE, TRAFFIC_FILE, EngineJob
 from tests.bench._methods import select_clients
 from tests.bench._size import TINY
@@ -67,13 +67,13 @@ def run_flower(mode: Literal["simulated", "deployed"], task: Task) -> FlowerRun:
         return FlowerRun(time.monotonic() - start_s, json.loads((work / TRAFFIC_FILE).read_bytes()))
 
 
-def run_demo(folder: Path | None = None) -> DemoReport:
+def run_demo(folder: Path | None = None) -> DeploymentReport:
     """Run `collegium demo`, by default in a new folder."""
     layout = RunLayout(folder or make_scratch_folder() / "demo")
     options = [f"--profile={PROFILE.name}", f"--out={layout.folder}", f"--model-cache={add_model()}"]
     program = [sys.executable, "-m", "tests.bench._small_demo"] if TINY else [str(BIN / "collegium")]
     run_process([*program, "demo", *options])
-    return DemoReport.model_validate_json(layout.report.read_bytes())
+    return DeploymentReport.load(layout.report)
 
 
 def run_isolated(module: str, *arguments: str) -> None:

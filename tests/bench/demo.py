@@ -12,7 +12,7 @@ from pathlib import Path
 
 import psutil
 
-from deploy.demo.report import DemoReport
+from deploy.consortium.deployed.report import DeploymentReport
 from tests.bench._engines import run_demo
 from tests.bench._rows import Row
 from tests.bench._size import TINY
@@ -78,7 +78,7 @@ def run() -> Iterator[Row]:
         yield Row.without_target(f"demo.cpu_s.{kind}", cpu_s, "s", "with its children that have ended")
 
 
-def _watch_rounds(demo: Future[DemoReport], run_file: Path) -> _Usage:
+def _watch_rounds(demo: Future[DeploymentReport], run_file: Path) -> _Usage:
     """Follow this process's descendants until the demo ends. It records each round in `run_file`."""
     usage, known = _Usage(), set(psutil.pids())
     while not demo.done():
@@ -111,7 +111,7 @@ def _measure_cpu_s() -> dict[str, float]:
     return cpu_s
 
 
-def _watch_memory(demo: Future[DemoReport]) -> Counter[str]:
+def _watch_memory(demo: Future[DeploymentReport]) -> Counter[str]:
     """Return the proportional set size of this process's descendants at its peak, in MB by kind."""
     peak = Counter[str]()
     while wait([demo], _MEMORY_INTERVAL_S).not_done:

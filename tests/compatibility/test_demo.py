@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from contracts.protocol.phase import Phase
-from deploy.demo.report import DemoReport
+from deploy.consortium.deployed.report import DeploymentReport
 from tests.chain.provider import KEY
 from tests.support.paths import REPOSITORY
 from tests.support.s3 import S3Server
@@ -36,7 +36,7 @@ def test_demo_runs_behind_a_quirky_provider_with_s3(tmp_path: Path, s3: S3Server
         check=False,
     )
     assert done.returncode == 0, done.stdout
-    report = DemoReport.model_validate_json((run / "report.json").read_bytes())
+    report = DeploymentReport.load(run / "report.json")
     (closed,), names = report.rounds, report.networks
     assert closed.phase is Phase.FINAL
     assert {names[each.node]: each.standing for each in closed.proposals} == {

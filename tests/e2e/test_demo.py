@@ -18,9 +18,9 @@ from collegium.common.system.processes import MARK_VARIABLE
 from contracts.digests import sha256_digest
 from contracts.protocol.deployment import Deployment
 from contracts.task import TaskSpec
+from deploy.consortium.deployed.report import DeploymentReport
 from deploy.consortium.layout import RunLayout
 from deploy.demo import random_llama
-from deploy.demo.report import DemoReport
 from tests.hostile.attack import OVER_HTTP, attack
 from tests.hostile.target import read_until, running_demo, wait_for_hub
 from tests.support.processes import read_command_line
@@ -90,9 +90,6 @@ def test_a_round_without_money_is_final_and_verified(
     assert process.wait(timeout=60) == 0, output
     assert attempts.succeeded == []
     assert "letters.csv" in copy.output
-    assert any(
-        line.partition(",")[0] in output for line in (tmp_path / "letters.csv").read_text().split()[1:]
-    )
 
     report = json.loads((tmp_path / "run" / "report.json").read_text())
     rounds = report["rounds"]
@@ -157,7 +154,7 @@ def test_a_private_demo_behind_the_proxy_reports_what_its_hospitals_spent(
     (spent,) = re.findall(r"12 hospitals .* ε = ([0-9.]+) of 8 ", output)
     assert 7 < float(spent) <= 8
     assert TaskSpec.parse((layout.task / "task.json").read_bytes()).training.secure_aggregation
-    (closed,) = DemoReport.model_validate_json(layout.report.read_bytes()).rounds
+    (closed,) = DeploymentReport.load(layout.report).rounds
     assert (len(closed.proposals), closed.faults) == (PROPOSERS, ())
     assert (layout.logs / "proxy.log").exists()
 

@@ -12,12 +12,12 @@ import pytest
 from collegium.common.chain.client import Rpc
 from contracts.protocol.phase import Phase
 from deploy.consortium.deployed.consortium import DeployedConsortium, InnerMode, LocalDeployment
+from deploy.consortium.deployed.report import DeploymentReport
 from deploy.consortium.deployed.supervisor import contain_processes
 from deploy.consortium.deployed.treasury import COLLATERAL, POOL
 from deploy.consortium.layout import MIN_PHASE_S, RunLayout
 from deploy.consortium.poison import BREAKING_BACKEND, POISONING_BACKEND
 from deploy.demo.profile import TINY
-from deploy.demo.report import DemoReport
 from deploy.demo.run import DemoOptions, run_demo
 from tests.support.late_backends import OVERDUE_FILE
 from tests.support.paths import REPOSITORY
@@ -36,7 +36,7 @@ def importable_backends(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYTHONPATH", str(REPOSITORY))
 
 
-def one_round(folder: Path, *, money: bool = False, **unruly: str | None) -> DemoReport:
+def one_round(folder: Path, *, money: bool = False, **unruly: str | None) -> DeploymentReport:
     """All these networks propose and vote; None is one that behaves."""
     seats = len(unruly)
     profile = replace(TINY, networks=tuple(unruly)).with_terms(
@@ -49,7 +49,8 @@ def one_round(folder: Path, *, money: bool = False, **unruly: str | None) -> Dem
         contain_processes(),
         closing(LocalDeployment(layout, money, inner_backends=backends, inner=InnerMode.SIMULATOR)) as run,
     ):
-        report = run_demo(profile, DemoOptions(folder / "models"), run)
+        run_demo(profile, DemoOptions(folder / "models"), run)
+    report = DeploymentReport.load(layout.report)
     assert [each.phase.label for each in report.rounds] == ["final"]
     return report
 
@@ -82,15 +83,15 @@ def pass_deadline(running: DeployedConsortium, task: int, phase: Phase) -> None:
     (hub.layout.network(LATE) / "state" / OVERDUE_FILE).touch()
 
 
-def standings(report: DemoReport) -> dict[str, str | None]:
+def standings(report: DeploymentReport) -> dict[str, str | None]:
     return {report.networks[each.node]: each.standing for each in report.rounds[0].proposals}
 
 
-def faults(report: DemoReport) -> dict[str, str]:
+def faults(report: DeploymentReport) -> dict[str, str]:
     return {report.networks[each.node]: each.fault for each in report.rounds[0].faults}
 
 
-def points(report: DemoReport) -> dict[str, int]:
+def points(report: DeploymentReport) -> dict[str, int]:
     return {report.networks[node]: earned for node, earned in report.points.items()}
 
 

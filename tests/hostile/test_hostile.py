@@ -16,10 +16,10 @@ from contracts.protocol.phase import Phase
 from deploy.consortium.consortium import Consortium
 from deploy.consortium.deployed.consortium import DeployedConsortium, LocalDeployment
 from deploy.consortium.deployed.hub import LocalHub
+from deploy.consortium.deployed.report import DeploymentReport
 from deploy.consortium.deployed.supervisor import contain_processes
 from deploy.consortium.layout import RunLayout
 from deploy.demo.profile import TINY
-from deploy.demo.report import DemoReport
 from deploy.demo.run import DemoOptions, run_demo
 from tests.hostile.attack import ALL_ATTACKERS, attack
 from tests.hostile.attempts import AttemptLog
@@ -62,7 +62,7 @@ class Outcome:
     """A finished run whose hub is still up, the attempts on it, and what they cost the hub."""
 
     hub: LocalHub
-    report: DemoReport
+    report: DeploymentReport
     log: AttemptLog
     cost: ResourceUsage
 
@@ -72,7 +72,8 @@ def outcome(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Outcome]:
     folder = tmp_path_factory.mktemp("attacked")
     # The hub and the standing jobs stay up if the round ends before the attacks do.
     with contain_processes(), closing(AttackedDeployment(RunLayout(folder / "run"), proxy=True)) as demo:
-        report = run_demo(PROFILE, DemoOptions(folder / "models"), demo)
+        run_demo(PROFILE, DemoOptions(folder / "models"), demo)
+        report = DeploymentReport.load(demo.layout.report)
         yield Outcome(demo.hub, report, *demo.attacks.result())
 
 

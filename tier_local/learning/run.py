@@ -4,6 +4,7 @@
     adapter.safetensors        the federated model
     run.json                   the columns, the rounds and the relaxed rules
     validation.json            the federated model's metrics at all hospitals
+    learning-curve.json        the metrics of each round's model, if the simulation evaluated them
     recalibration.json         a hospital's own recalibrations, by the model's digest
     adapters/NAME.safetensors  the baselines
     hospitals/NETWORK/NAME/    each hospital's own run, if it personalized the model
@@ -69,6 +70,7 @@ if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
 RUN_FILE, RECALIBRATION_FILE, HOSPITALS_FOLDER = "run.json", "recalibration.json", "hospitals"
+_LEARNING_CURVE_FILE = "learning-curve.json"
 _MAX_LEGEND_ENTRIES = 10
 _FLAT_SLOPE = 0.1
 _ModelT = TypeVar("_ModelT", bound=BaseModel)
@@ -241,6 +243,12 @@ class Run:
         print_status(f"warning: {file} is of another model, so it is ignored")
         return None
 
+    @property
+    def learning_curve(self) -> Evaluation | None:
+        """Each round's model and any baselines on the test records, after `simulate(learning_curve=True)`."""
+        file = self.folder / _LEARNING_CURVE_FILE
+        return _read_json(Evaluation, file, "the learning curve") if file.exists() else None
+
     def read_comparison(self) -> Evaluation:
         """Return the comparison of a hospital's own models on its test patients, relative to `alone`."""
         if self._contents.owner is None:
@@ -252,6 +260,10 @@ class Run:
         if not self._is_validated_by(validation):
             raise InvalidInputError(f"the validation is of another model than the one in {self.folder}")
         atomic_write(self.folder / VALIDATION_FILE, validation.model_dump_json(indent=2).encode())
+
+    def add_learning_curve(self, evaluation: Evaluation) -> None:
+        """Store the evaluation of each round's model."""
+        atomic_write(self.folder / _LEARNING_CURVE_FILE, evaluation.model_dump_json(indent=2).encode())
 
     def add_comparison(self, comparison: Evaluation) -> None:
         """Store the comparison of a hospital's own models."""

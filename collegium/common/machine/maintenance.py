@@ -18,11 +18,13 @@ from collegium.common.machine.backup_archive import (
 )
 from collegium.common.machine.commands import DECISIONS_FOLDER, make_folder, owner_name, run_as_owner
 from collegium.common.machine.errors import MachineStateError
+from collegium.common.machine.operations.commands import LocalCaller
 from collegium.common.machine.units import install_units
 from collegium.common.system.api_settings import API_FOLDER, DATABASE_FILE, FIRST_TOKEN_FILE, ApiSettings
 from collegium.common.system.files import PARTIAL_PREFIX, atomic_write
 from collegium.common.system.privileges import resolve_folder
 from collegium.common.system.settings_file import Machine, default_folder, find_settings, upgrade_settings
+from collegium.common.web.audit_context import build_local_context
 from contracts.versions import HOSPITAL_SETTINGS, NODE_SETTINGS, parse_series
 
 _RESTORE_MARKER = "restore-in-progress"
@@ -48,7 +50,7 @@ class InstallationMaintenance:
 
     def back_up(self, file: Path, request: BackupRequest) -> list[str]:
         """Write a backup, and return what the operator must be told."""
-        with request.create() as out:
+        with LocalCaller(self.machine, file, None).audited("back up"), request.create() as out:
             return self.write_backup(file, out)
 
     def restore(
@@ -87,10 +89,12 @@ class InstallationMaintenance:
 
     def upgrade(self, file: Path, request: BackupRequest | None) -> Iterator[str]:
         """Adapt a stopped machine to the installed version, and yield what the operator must be told."""
-        self._upgrade_settings(file := resolve_folder(file.parent) / file.name)
-        if request is not None:
-            yield from self.back_up(file, request)
-        yield from self._install(file)
+        file = resolve_folder(file.parent) / file.name
+        with LocalCaller(self.machine, file, None).audited(f"upgrade to {collegium.__version__}"):
+            self._upgrade_settings(file)
+            if request is not None:
+                yield from self.back_up(file, request)
+            yield from self._install(file)
 
     def _choose_settings_file(self, config: Path | None) -> Path:
         name = f"{self.machine}.toml"
@@ -136,6 +140,10 @@ def _extract(backup: BackupReader, settings_file: Path) -> list[str]:
     kept = [file for file in entries if not file.is_relative_to(home) and file.exists()]
     for file in entries.keys() - {settings_file, *kept}:
         backup.extract(entries[file], file)
-    ApiStore(settings_file).reset_tokens("restore a backup")
+    # The log itself comes from the backup, and nothing takes effect without the settings.
+    store, context = ApiStore(settings_file), build_local_context("restore a backup")
+    store.audit(context, "started")
+    store.reset_tokens()
     atomic_write(settings_file, backup.settings, is_private=True)
+    store.audit(context, "done")
     return [f"{file} exists, and was not replaced." for file in kept]

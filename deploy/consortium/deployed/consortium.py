@@ -32,6 +32,7 @@ from deploy.consortium.deployed.hosts import LOOPBACK_ADDRESS, Hosts
 from deploy.consortium.deployed.hub import COMMAND_TIMEOUT_S, LocalHub
 from deploy.consortium.deployed.ports import reserve_port
 from deploy.consortium.deployed.progress import RoundWatcher, show_step
+from deploy.consortium.deployed.report import DeploymentReport
 from deploy.consortium.deployed.services import BIN, READY_TIMEOUT_S, HubAddresses
 from deploy.consortium.deployed.supervisor import CommandRefusedError, ConsortiumError, contain_processes
 from deploy.consortium.deployed.treasury import COLLATERAL, fund_task, wait_for_payout
@@ -131,6 +132,17 @@ class DeployedConsortium:
                 except CommandRefusedError as error:
                     print_status(f"warning: {name} has not validated the model: {error}")
         return hub.client.validation(task)
+
+    def report(self) -> DeploymentReport:
+        """Verify the hub's audit log, and return what the hub has recorded of the task that was played."""
+        hub = self.hub
+        task = max(hub.client.tasks(), key=lambda each: each.task)
+        return DeploymentReport(
+            audit=hub.run_command("audit", "verify", "--from-database"),
+            rounds=tuple(hub.client.rounds(task.task)),
+            networks=self.nodes,
+            money=wait_for_payout(hub, task.task) if task.treasury else None,
+        )
 
     def create_task(self) -> int:
         """Create the task on chain, collect approvals and any funds, and return its number."""

@@ -22,6 +22,8 @@ BASE, FEDERATED, CENTRAL = "base", "federated", "central"
 """The names of the untrained model, the consortium's model, and the one trained on all records pooled."""
 ALONE, SHARED, PERSONALIZED = "alone", "shared", "personalized"
 """At a hospital: the model from its own records, the consortium's, and that one fine-tuned on its records."""
+ROUND_PREFIX = "round "
+"""With a number, names the model after a round that was not the last."""
 COMPARISON_FILE = "comparison.json"
 LOSS = "loss_nats"
 
@@ -158,6 +160,33 @@ class Evaluation(_Result):
             axes = figure.add_subplot(rows, columns, index + 1)
             self.draw(axes, metric)
             axes.tick_params(labelleft=index % columns == 0)
+        return figure.finish(file)
+
+    def plot_rounds(self, file: str | Path | None = None) -> "ResultFigure":
+        """Return a Matplotlib figure of the first metric after each round, and save it if `file` is given."""
+        from tier_local.learning.evaluation.figures import ResultFigure, style_axes
+
+        metric = self.metrics[0]
+        results = {name: each[metric] for name, each in self.models.items()}
+        curve = {
+            name: each
+            for name, each in results.items()
+            if name in (BASE, FEDERATED) or name.startswith(ROUND_PREFIX)
+        }
+        note = f"{self.records} records that no hospital trained on; bars are 95% confidence intervals"
+        figure = ResultFigure((7, 4.2), [note])
+        axes = figure.add_subplot(xmargin=0.12, ymargin=0.1)
+        axes.plot(list(curve), [each.value for each in curve.values()], "o-", label=FEDERATED)
+        for position, each in enumerate(curve.values()):
+            axes.annotate(f"{each.value:.3f}", (position, each.value), (6, -12), textcoords="offset points")
+            if each.low is not None and each.high is not None:
+                axes.vlines(position, each.low, each.high, alpha=0.6)
+        baselines = {name: each.value for name, each in results.items() if name not in curve}
+        for number, (name, value) in enumerate(baselines.items(), 1):
+            axes.axhline(value, color=f"C{number}", linestyle="--", label=f"{name} ({value:.3f})")
+        if baselines:
+            axes.legend(frameon=False)
+        style_axes(axes, f"Test {metric} after each round")
         return figure.finish(file)
 
     def draw(self, axes: "Axes", metric: str, title: str | None = None) -> None:

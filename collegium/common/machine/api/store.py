@@ -16,7 +16,7 @@ from collegium.common.machine.errors import UnknownItemError
 from collegium.common.notifications.tables import SentNotice
 from collegium.common.system.api_settings import API_FOLDER, DATABASE_FILE, FIRST_TOKEN_FILE
 from collegium.common.system.files import write_private
-from collegium.common.web.audit_context import AuditContext, build_local_context
+from collegium.common.web.audit_context import AuditContext
 from collegium.common.web.keyset import Key, Page
 from collegium.common.web.tokens import require_within_lifetime
 from contracts.audit.hash_chain import check_chain
@@ -110,12 +110,11 @@ class ApiStore:
         if not last_id:
             self._write_first_token()
 
-    def reset_tokens(self, action: str) -> None:
-        """Revoke all tokens, write a new one to `FIRST_TOKEN_FILE`, and audit the action that caused it."""
+    def reset_tokens(self) -> None:
+        """Revoke all tokens, and write a new one to `FIRST_TOKEN_FILE`."""
         with self.database.write() as unit:
             unit.execute(delete(TokenRow))
         self._write_first_token()
-        self.audit(build_local_context(action), "done")
 
     def authenticate(self, secret: str) -> Token | None:
         """Return the token with this secret, unless it is unknown, expired or revoked. Waits for no lock."""

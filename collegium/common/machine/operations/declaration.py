@@ -17,9 +17,10 @@ the loaded `hospital` or `node`. A dataclass whose fields are inputs can stand f
 '''
 
 import json
-import threading
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import contextmanager
 from dataclasses import KW_ONLY, dataclass, is_dataclass, replace
 from functools import cached_property
 from inspect import Parameter, signature
@@ -130,6 +131,21 @@ class Deferred(Generic[_T]):
 
 
 @dataclass
+class AuditedChange:
+    """A change whose start is in the audit log.
+
+    Attributes:
+        row: The number of that row. None in an emergency, which does not wait for it.
+        result: What the log keeps of the result, as JSON.
+        is_job: The change goes on as a job, which logs its own outcome.
+    """
+
+    row: int | None = None
+    result: str | None = None
+    is_job: bool = False
+
+
+@dataclass
 class Caller(ABC):
     """Whoever runs an operation: a request with a token, or a command, which has none and may do anything."""
 
@@ -165,6 +181,41 @@ class Caller(ABC):
         """Append a row about this caller's action to the audit log, and return its number."""
         return self.store.audit(replace(self.build_audit_context(action), reason=reason), outcome, detail)
 
+    @contextmanager
+    def audited(
+        self, action: str, inputs: str | None = None, *, is_emergency: bool = False
+    ) -> Iterator[AuditedChange]:
+        """Log a change as `started` before the block, and as `done` or `refused` after it.
+
+        Args:
+            action: The audit log's text.
+            inputs: What the log keeps of the inputs, as JSON.
+            is_emergency: Wait at most a second for each row. Otherwise the block runs only after the first.
+        """
+        change, writer = AuditedChange(), ThreadPoolExecutor(1)
+
+        def write(outcome: AuditOutcome, reason: str | None, detail: str | None) -> None:
+            try:
+                self.audit(action, outcome, reason, detail)
+            except Exception as error:  # Whatever is wrong with the log, the caller must learn the outcome.
+                print_status(f"warning: the audit log lacks that `{action}` was {outcome}: {error}")
+
+        def write_in_time(outcome: AuditOutcome, reason: str | None, detail: str | None) -> None:
+            wait([writer.submit(write, outcome, reason, detail)], _EMERGENCY_AUDIT_WAIT_S)
+
+        if is_emergency:
+            write_in_time("started", None, inputs)
+        else:
+            change.row = self.audit(action, "started", None, inputs)
+        finish = write_in_time if is_emergency else write
+        try:
+            yield change
+        except BaseException as error:
+            finish("refused", str(getattr(error, "code", "failed")), None)
+            raise
+        if not change.is_job:
+            finish("done", None, change.result)
+
     @abstractmethod
     def build_audit_context(self, action: str) -> "AuditContext":
         """Return who does this action, for the audit log."""
@@ -188,7 +239,7 @@ class Operation:
         for_reviewers: The scope `review` is enough too.
         audit: The audit log's text, with inputs in braces. None if the operation changes nothing.
         audit_result: Selects what the log keeps of the result.
-        is_emergency: It acts first, and is audited if that is possible. It has no rate limit, and waits for
+        is_emergency: It runs even if the audit log is locked or broken. It has no rate limit, and waits for
             no other request.
         status: The HTTP status of success, if the return type does not imply it.
         etag: Derives the response's `ETag` from the result.
@@ -250,18 +301,13 @@ class Operation:
         is_job = self.is_deferred and not caller.is_local
         if self.audit is None and not is_job:
             return self._run(caller, arguments, None)
-        action, row = sanitize_line((self.audit or self.name).format(**arguments)), None
-        if not self.is_emergency:
-            row = caller.audit(action, "started", None, self._describe(arguments))
-        try:
+        action = sanitize_line((self.audit or self.name).format(**arguments))
+        with caller.audited(action, self._describe(arguments), is_emergency=self.is_emergency) as change:
             with translate_errors():
-                result = self._run(caller, arguments, row)
-        except BaseException as error:
-            self._audit_outcome(caller, action, "refused", reason=str(getattr(error, "code", "failed")))
-            raise
-        if not is_job:  # which stores its own outcome and result
-            detail = _to_json(self.audit_result(result)) if self.audit_result else None
-            self._audit_outcome(caller, action, "done", detail=detail)
+                result = self._run(caller, arguments, change.row)
+            change.is_job = is_job
+            if self.audit_result and not is_job:
+                change.result = _to_json(self.audit_result(result))
         return result
 
     def _run(self, caller: Caller, arguments: Mapping[str, object], row: int | None) -> Any:
@@ -281,27 +327,6 @@ class Operation:
                 value = "a file"
             logged[name] = value
         return _to_json(logged) if logged else None
-
-    def _audit_outcome(
-        self,
-        caller: Caller,
-        action: str,
-        outcome: AuditOutcome,
-        *,
-        reason: str | None = None,
-        detail: str | None = None,
-    ) -> None:
-        def write() -> None:
-            try:
-                caller.audit(action, outcome, reason, detail)
-            except Exception as error:  # Whatever is wrong with the log, the caller must learn the outcome.
-                print_status(f"warning: the audit log lacks that `{action}` was {outcome}: {error}")
-
-        if self.is_emergency:
-            (writer := threading.Thread(target=write, daemon=False)).start()
-            writer.join(_EMERGENCY_AUDIT_WAIT_S)
-        else:
-            write()
 
 
 def collect_operations(*modules: ModuleType) -> tuple[Operation, ...]:

@@ -68,6 +68,19 @@ def test_from_a_data_frame_to_a_comparison_with_baselines(task: collegium.Task) 
     assert not list(run.folder.rglob("train.jsonl"))
 
 
+def test_the_learning_curve_has_each_rounds_own_model(task: collegium.Task) -> None:
+    run = collegium.simulate(task, ROWS, rounds=3, learning_curve=True)
+    curve = run.learning_curve
+    assert curve is not None
+    assert list(curve.models) == ["base", "round 1", "round 2", "federated"]
+    digests = [curve.adapter_digests[name] for name in list(curve.models)[1:]]
+    assert digests == [each.model_digest for each in run.rounds]
+    assert curve.metrics == ["auroc", "loss_nats"]
+    assert curve.models["federated"]["loss_nats"].value < curve.models["base"]["loss_nats"].value
+    assert (run.folder / "learning-curve.png").is_file()
+    assert len(list(run.folder.glob("*/*.safetensors"))) == 1, "only the initial adapter stays"
+
+
 def test_the_report_names_only_the_hospital_that_consents(task: collegium.Task) -> None:
     frame = pd.DataFrame(ROWS).assign(region=["a", "b", "c"] * 200, hospital=["north", "south", "west"] * 200)
     options, consent = (

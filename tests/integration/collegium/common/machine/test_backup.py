@@ -118,7 +118,7 @@ def test_restored_hospital_keeps_key_and_withdrawals_but_is_paused(hospital: Pat
     tokens = [(home / "api/operator.token").read_text().strip() for home in (hospital, new)]
     assert [ApiStore(after.file).authenticate(token) is not None for token in tokens] == [False, True]
     assert after.read_policy() == before.read_policy()
-    assert ApiStore(after.file).check_audit_log().rows == 3, "the withdrawal's start and end, and the restore"
+    assert ApiStore(after.file).check_audit_log().rows == 5, "the withdrawal, the backup's start, the restore"
     assert file.stat().st_mode & 0o077 == 0
     restore(file, exit_code=3)
 
@@ -179,7 +179,15 @@ def test_backup_and_restore_work_in_the_owners_process(
 def test_upgrade_makes_a_backup_on_request(hospital: Path) -> None:
     file = hospital.with_suffix(".age")
     run("hospital", "upgrade", "--config", hospital, "--out", file, "--recipient", RECIPIENT)
-    assert (restore(file) / "hospital.toml").exists()
+    restored = restore(file) / "hospital.toml"
+
+    def read_log(settings: Path) -> list[tuple[str, str]]:
+        rows = ApiStore(settings).list_events(None, 99).items[-4:]
+        return [(row.operation.split()[0], row.outcome) for row in rows]
+
+    before = [("upgrade", "started"), ("back", "started")]
+    assert read_log(hospital / "hospital.toml") == [*before, ("back", "done"), ("upgrade", "done")]
+    assert read_log(restored) == [*before, ("restore", "started"), ("restore", "done")]
 
 
 @pytest.mark.parametrize("size", [1, 1 << 20])

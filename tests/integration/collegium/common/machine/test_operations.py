@@ -200,7 +200,7 @@ def test_a_route_needs_its_scope(operation: Operation, machine: Machine, seen_lo
         seen_logs.clear()
 
 
-CHANGES = [(role, each) for role, each in ALL if each.audit and not each.is_emergency]
+CHANGES = [(role, each) for role, each in ALL if each.audit]
 
 
 @select(CHANGES)
@@ -216,7 +216,7 @@ def test_both_ways_write_the_same_row_before_a_change(
         assert (seen_logs.pop(), machine.read_log()) == (attempt + attempt[:1], 2 * attempt)
 
 
-@select(CHANGES)
+@select([(role, each) for role, each in CHANGES if not each.is_emergency])
 def test_nothing_changes_while_the_audit_log_is_locked(
     operation: Operation, machine: Machine, seen_logs: list[object]
 ) -> None:
