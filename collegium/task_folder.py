@@ -9,9 +9,10 @@ from collegium.client.api import Client
 from collegium.common.system.text_file import read_text
 from contracts.api.council import GovernanceActionResponse
 from contracts.digests import file_digest
-from contracts.errors import InvalidAdapterError
+from contracts.errors import InvalidAdapterError, InvalidTaskSpecError
 from contracts.protocol.terms import InvalidTermsError, Terms, convert_nats
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
+from contracts.task.probes import PROBES_FILE
 
 SPEC_FILE, ADAPTER_FILE, TERMS_FILE = "task.json", "adapter.safetensors", "terms.json"
 
@@ -38,6 +39,10 @@ class BuiltTask:
                 f"{folder / ADAPTER_FILE} does not match the spec's digest {spec.initial_adapter_digest}",
                 "digest_mismatch",
             )
+        if spec.probes and file_digest(folder / PROBES_FILE) != spec.probes.digest:
+            raise InvalidTaskSpecError(
+                f"{folder / PROBES_FILE} does not have the digest {spec.probes.digest}"
+            )
         if (file := folder / TERMS_FILE).exists():
             try:
                 stored = {**json.loads(read_text(file))}
@@ -51,8 +56,15 @@ class BuiltTask:
         """The adapter that the first round starts from."""
         return self.folder / ADAPTER_FILE
 
+    @property
+    def probes_file(self) -> Path:
+        """The probe records, if the spec names any."""
+        return self.folder / PROBES_FILE
+
     def upload(self, hub: Client) -> None:
-        """Store the spec and the initial adapter at the hub."""
+        """Store the spec, the initial adapter and any probe records at the hub."""
+        if self.spec.probes:
+            hub.upload(self.spec.probes.digest, self.probes_file)
         hub.upload_bytes(self.spec.digest, self.spec.canonical_bytes())
         hub.upload(self.spec.initial_adapter_digest, self.adapter_file)
 

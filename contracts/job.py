@@ -79,6 +79,8 @@ class Job(BaseModel):
     def _check_candidates(self) -> Self:
         if self.candidates and (self.kind != "evaluate" or PARENT in self.candidates):
             raise ValueError(f"only an evaluation has candidates, and none may be named {PARENT!r}")
+        if self.kind == "evaluate" and not self.spec.has_scores:
+            raise ValueError("a private task can be evaluated only on probe records, and this one has none")
         return self
 
     @property
@@ -100,9 +102,15 @@ class Job(BaseModel):
         return list_proposals(self.recipes.values())
 
     @property
+    def probe_digests(self) -> list[str]:
+        """The file of probe records, if the job evaluates on one."""
+        probes = self.spec.probes
+        return [probes.digest] if probes and self.kind == "evaluate" and not self.is_dry_run else []
+
+    @property
     def input_digests(self) -> set[str]:
         """All files that the job reads."""
-        return {*self.adapters.values(), *self.proposal_digests}
+        return {*self.adapters.values(), *self.proposal_digests, *self.probe_digests}
 
     @property
     def evaluated_adapters(self) -> set[str]:

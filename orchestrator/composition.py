@@ -83,7 +83,7 @@ def build_services(
             Grants(database, artifacts, tokens),
             clock,
             options.artifact_daily_bytes,
-            lambda unit, digest: unit[SpecRepository].names_plugin(digest),
+            lambda unit, digest: unit[SpecRepository].names_file(digest),
         ),
         MessageService(database, artifacts, deployment, clock, signatures, allowance),
         PolicyService(database, clock),

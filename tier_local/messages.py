@@ -20,6 +20,7 @@ from contracts.digests import Digest
 from contracts.job import Job, JobKind, ResultDestination
 from contracts.protocol.terms import MAX_ROUNDS
 from contracts.task import TaskSpec
+from contracts.task.probes import ProbeMetric
 from contracts.task.recipe import Recipe, list_proposals
 from contracts.validation.statistics import ValidationStatistics
 from tier_local.common.devices import DeviceType
@@ -160,7 +161,7 @@ class Train(_AdapterRequest):
 
 
 class Evaluate(_AdapterRequest):
-    """Asks for the held-out losses of the parent and of candidates."""
+    """Asks for the losses of the parent and of candidates, on held-out or on probe records."""
 
     job_kinds = ("evaluate",)
     type: Literal["evaluate"] = "evaluate"
@@ -170,6 +171,8 @@ class Evaluate(_AdapterRequest):
     """Further candidates by name, which the site computes from the parent and `proposals`."""
     proposals: Annotated[dict[Digest, FileReference], Field(max_length=MAX_CONTRIBUTIONS)] = {}
     """The round's proposal files, by digest."""
+    probes: FileReference | None = None
+    """The task's probe records, if it has any."""
 
     @model_validator(mode="after")
     def _check_recipes(self) -> Self:
@@ -311,6 +314,7 @@ class VoteReply(_StrictModel):
 
     type: Literal["vote"] = "vote"
     sums: dict[str, LossSums]
+    probe_metric: ProbeMetric | None = None
 
 
 class StatisticsReply(_StrictModel):

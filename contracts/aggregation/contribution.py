@@ -122,16 +122,24 @@ def aggregate_slices(
 
 
 def interpolate_slices(
-    rule: AggregationRule, parent: Tensors, steps: Sequence[tuple[Tensors, float]]
+    rule: AggregationRule, parent: Tensors, adapter: Tensors, step: float
 ) -> Iterator[NamedTensor]:
-    """Yield ``parent + Σ step * (adapter - parent)`` as ``(name, values)`` pairs, in the space of ``rule``.
+    """Yield ``parent + step * (adapter - parent)`` as ``(name, values)`` pairs, in the space of ``rule``.
 
     Raises:
         InvalidAdapterError: Names, shapes or dtypes differ from the parent's, or a value is not finite.
     """
-    for adapter, _ in steps:
-        _require_same_layout(adapter, parent)
-    return _combine(rule, [(parent, 1 - ordered_sum([step for _, step in steps])), *steps], 1.0, parent)
+    _require_same_layout(adapter, parent)
+    return _combine(rule, [(parent, 1 - step), (adapter, step)], 1.0, parent)
+
+
+def compute_gram_matrix(
+    rule: AggregationRule, adapters_N: Sequence[Tensors], parent: Tensors
+) -> inner_products.Float64Array:
+    """Return the (N, N) inner products of the adapters' updates, in the space of ``rule``."""
+    if rule.space == "factors":
+        return inner_products.factor_gram_matrix(adapters_N, parent)
+    return inner_products.update_gram_matrix(adapters_N, parent)
 
 
 def _combine(
@@ -152,10 +160,7 @@ def _coefficients(
     """Return the coefficient that the rule gives each contribution, and their sum before any clipping."""
     if isinstance(rule, Mean | WeightedMean):
         return [float(weight) for weight in weights_N], ordered_sum(weights_N)
-    products = (
-        inner_products.factor_gram_matrix if rule.space == "factors" else inner_products.update_gram_matrix
-    )
-    products_NN = products(adapters_N, parent)
+    products_NN = compute_gram_matrix(rule, adapters_N, parent)
     match rule:
         case NormClippedMean(max_norm_millionths=max_norm_millionths):
             return norm_clipped_mean(products_NN, weights_N, max_norm_millionths), ordered_sum(weights_N)

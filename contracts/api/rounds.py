@@ -8,6 +8,7 @@ from contracts.api.base import AddressText, ResponseModel
 from contracts.api.ledger import FaultResponse, PointsResponse
 from contracts.digests import Digest
 from contracts.protocol.phase import Phase
+from contracts.task.probes import ProbeMetric
 
 StandingName = Literal["unscored", "refused", "accepted", "broken", "undecided"]
 _PHASES = {phase.label: phase for phase in Phase}
@@ -100,7 +101,8 @@ class RoundResponse(ResponseModel):
     """A round. `deadline_unix_s` is 0 if the current phase has no deadline.
 
     `sealed` lists all nodes that submitted a sealed proposal, and `proposals` the opened ones. `gas` is the
-    hub's gas use by transaction kind, and `seconds` the duration of each phase.
+    hub's gas use by transaction kind, and `seconds` the duration of each phase. In a task with probe
+    records, a final round has its model's `probe_metric`, which is the median of the voters' reports.
     """
 
     final: bool
@@ -124,6 +126,7 @@ class RoundResponse(ResponseModel):
     phases: tuple[PhaseResponse, ...]
     gas: dict[str, int]
     seconds: dict[str, int]
+    probe_metric: ProbeMetric | None = None
 
     @property
     def waiting_for(self) -> tuple[str, ...]:

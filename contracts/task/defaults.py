@@ -9,7 +9,7 @@ from typing import Any
 
 from contracts.aggregation.spec import COORDINATE_WISE_RULES
 from contracts.task.compatibility import Feature, find_conflict
-from contracts.task.privacy import DEFAULT_DELTA, SPARE_ROUNDS, DifferentialPrivacy
+from contracts.task.privacy import DEFAULT_DELTA, SPARE_ROUNDS
 from contracts.task.tags import Tags, get_tags
 
 DraftSettings = Mapping[str, Any]
@@ -35,10 +35,6 @@ _SAMPLE_RATE, _MAX_BATCH_SIZE = 0.4, 4096
 _LANGUAGE_SAMPLE_RATE = 0.2
 """Half the time, for a sixth more noise."""
 _MIN_PRIVATE_STEPS = 10
-_VOTES_PER_ROUND = 3
-"""The vote, which is one job however many networks propose, the attestation, and one for aborted rounds."""
-_SCORE_NOISE = 20
-"""With three hospitals, a score's standard deviation is 20 · noise multiplier / patients, in nats."""
 
 
 def get_setting(settings: DraftSettings, path: str, default: Any = None) -> Any:
@@ -99,16 +95,16 @@ def recommend_budget(given: DraftSettings, rounds: int) -> dict[str, Any]:
     return {
         "delta": DEFAULT_DELTA,
         "max_steps": _get_number(given, "training.steps", 1) * (rounds + spare_rounds),
-        "max_votes": _VOTES_PER_ROUND * rounds,
         "max_statistics": 2,
         # Noise that the author has fixed may not cover any.
         "max_validations": 0 if get_setting(given, "privacy.vote_noise_multiplier") else 2,
     }
 
 
-def estimate_score_margin(privacy: DifferentialPrivacy, hospital_size: int) -> float:
-    """Return two standard deviations of a noisy score, in nats, so that noise rarely refuses a proposal."""
-    return 2 * _SCORE_NOISE * privacy.vote_noise_multiplier / hospital_size
+def count_vote_examples(given: DraftSettings) -> int:
+    """Return the most examples that a vote needs, whether they are held out or probe records."""
+    # A model without a base model is cheap to evaluate, and rare outcomes need many examples.
+    return _MAX_VOTE_EXAMPLES if given.get("model") else 1024
 
 
 def limit_learning_rate(given: DraftSettings, rate: float) -> float:
@@ -183,8 +179,7 @@ def _recommend_for_module(given: DraftSettings, records: int) -> DraftSettings:
     batches = max(1, records / _get_number(given, "training.batch_size", records))
     steps = math.ceil(_get_number(given, "training.epochs", 1) * batches)
     return {
-        # A model without a base model is cheap to evaluate, and rare outcomes need many examples.
-        "data": {"max_vote_examples": _MAX_VOTE_EXAMPLES if given.get("model") else 1024, "options": {}},
+        "data": {"max_vote_examples": count_vote_examples(given), "options": {}},
         "training": {
             "steps": _clip(4 * steps, _MIN_INNER_STEPS, 2000),
             "inner_rounds": _clip(steps // (2 * _MIN_INNER_STEPS), 1, 5),
@@ -222,7 +217,7 @@ def _recommend_for_privacy(given: DraftSettings, units: int, max_rate: float) ->
             "max_grad_norm": 0.1,
             "schedule": {"restart_warmup_steps": None},
         },
-        "privacy": {"sample_rate": round(rate, 5), "max_records_per_patient": 8, "vote_clip_nats": 1.0},
+        "privacy": {"sample_rate": round(rate, 5), "max_records_per_patient": 8},
         "aggregation": {"rule": "mean"},
         # One bit per value would be spent mostly on the noise.
         "compression": None,
@@ -240,7 +235,7 @@ def _recommend_for_private_language_model(given: DraftSettings) -> DraftSettings
 
 
 def _recommend_for_private_scratch(given: DraftSettings) -> DraftSettings:
-    """Keep a new risk model calibrated, and limit the harm of a proposal that noisy votes let through."""
+    """Keep a new risk model calibrated, and limit the harm of a proposal that the votes let through."""
     median = {"rule": "geometric_median", "iterations": 8, "smoothing": 1e-6, "clip_to_median": True}
     is_median = get_setting(given, "aggregation.rule", median["rule"]) == median["rule"]
     predicts_risks = get_setting(given, "data.labels") or _get_tags(given).has_censoring

@@ -15,17 +15,11 @@ from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError,
 
 from contracts.digests import ZERO_DIGEST, Digest
 from contracts.errors import InvalidTaskSpecError
-from contracts.protocol.terms import (
-    DEFAULT_ROUNDS,
-    DEFAULT_TOLERANCE_MICRONATS,
-    MAX_TOLERANCE_MICRONATS,
-    Terms,
-)
+from contracts.protocol.terms import DEFAULT_ROUNDS, Terms
 from contracts.sanitize import describe_validation_error
 from contracts.task.base_model import Source, parse_source
 from contracts.task.defaults import (
     DraftSettings,
-    estimate_score_margin,
     get_setting,
     merge_settings,
     recommend_budget,
@@ -39,6 +33,9 @@ COMPUTED_KEYS = ("base_model.digest", "manifest", "initial_adapter_digest")
 """Building a task computes these. A draft that states one builds only to that value."""
 WAIVER_NOTICE = (
     "This task has no differential privacy, so each hospital will have to waive it for its data set."
+)
+NO_SCORES_NOTICE = (
+    "This private task has no probe records to score proposals on, so it survives no dishonest network."
 )
 
 _DECIMALS = {
@@ -66,6 +63,7 @@ _COMMENTS = {
     "tolerance": "voters refuse a proposal if a step towards it raises the loss by more nats than this",
     "aggregation.rule": "how the accepted proposals are combined",
     "public_texts": "LoRA's A is fitted to these; never use patients' data",
+    "probes": "voters score on these public records; building copies them from the model cache",
     "start_from": "training continues from this adapter, which every network will get",
     "columns": "as your files name them; this table stays on your machine",
     "data.template": '"plain" joins the messages, for a model without a usable chat template',
@@ -133,6 +131,13 @@ class Draft(BaseModel):
         """A copy of the keys that the draft states."""
         return self.model_dump(exclude_defaults=True)
 
+    @property
+    def notice(self) -> str | None:
+        """The protection that the task lacks, if any, in a sentence for its author."""
+        if not (settings := self.settings).get("privacy"):
+            return WAIVER_NOTICE
+        return None if settings.get("probes") else NO_SCORES_NOTICE
+
     def update(self, changes: DraftSettings) -> Self:
         """Return a copy with some keys changed, table by table. None removes a key, or turns it off."""
         settings = merge_settings(self.settings, _abbreviate(changes))
@@ -192,23 +197,18 @@ class Draft(BaseModel):
         return spec.build_terms(**self.terms, **self.model_dump(include={"rounds"}, exclude_none=True))
 
     def add_noise(self, calibrate: Callable[[DifferentialPrivacy], DifferentialPrivacy]) -> Self:
-        """Return a copy with the noise multipliers that it lacks, and a tolerance that allows for them."""
+        """Return a copy with the noise multipliers that it lacks."""
         spec, settings = self.to_spec(), self.settings
         if spec.privacy is None or not (missing := _list_noise_keys(self.expand()) - {*settings["privacy"]}):
             return self
-        privacy = calibrate(spec.privacy)
-        changes: dict[str, Any] = {"privacy": privacy.model_dump(include={*missing, "max_validations"})}
-        if self.hospital_size and "vote_noise_multiplier" in missing:
-            tolerance = {**self._recommend(), **settings}.get("tolerance", DEFAULT_TOLERANCE_MICRONATS / 1e6)
-            margin = estimate_score_margin(privacy, self.hospital_size)
-            changes["tolerance"] = min(tolerance + margin, MAX_TOLERANCE_MICRONATS / 1e6)
-        return self.update(changes)
+        noise = calibrate(spec.privacy).model_dump(include={*missing, "max_validations"})
+        return self.update({"privacy": noise})
 
     def to_toml(self) -> str:
         """Format the draft as commented TOML."""
         settings = self.settings
         ordered = {key: settings[key] for key in (*_ORDER, *settings) if key in settings}
-        notice = [] if settings.get("privacy") else [f"# {WAIVER_NOTICE}"]
+        notice = [f"# {self.notice}"] if self.notice else []
         return "\n".join([_HEADER, *notice, *_format_table(ordered, "")]) + "\n"
 
     def _recommend(self) -> DraftSettings:

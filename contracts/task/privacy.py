@@ -33,10 +33,10 @@ class DifferentialPrivacy(SpecModel):
         sample_rate: The probability with which a step includes each patient.
         noise_multiplier: The noise of a step.
         max_steps: The steps that a hospital takes in all rounds together.
-        max_records_per_patient: Records that a step or vote samples of a patient. It affects time, not ε.
-        vote_noise_multiplier: The noise of an evaluation job.
-        max_votes: The evaluation jobs that a hospital takes part in. A round needs one or two.
-        vote_clip_nats: Limit on each of a patient's loss differences to the parent.
+        max_records_per_patient: Records that a step samples of a patient. It affects time, not ε.
+        vote_noise_multiplier: The noise of a validation job; see `validation_noise_multiplier`.
+        max_votes: The noisy votes that a spec from release 0.2.0 paid for. No site runs one.
+        vote_clip_nats: Has no effect. Specs that state it keep their digests.
         statistics_noise_multiplier: The noise of a statistics job.
         max_statistics: The statistics jobs that a hospital takes part in.
         max_validations: The validation jobs that a hospital takes part in.
@@ -56,7 +56,7 @@ class DifferentialPrivacy(SpecModel):
     max_steps: Annotated[int, Field(ge=1, le=100_000)]
     max_records_per_patient: Annotated[int, Field(ge=1, le=4096)] = 8
     vote_noise_multiplier: NoiseMultiplier
-    max_votes: Annotated[int, Field(ge=1, le=10_000)]
+    max_votes: Annotated[int, Field(ge=0, le=10_000)] = 0
     vote_clip_nats: Annotated[float, Field(ge=0.001, le=8)] = 1.0
     statistics_noise_multiplier: NoiseMultiplier
     max_statistics: Annotated[int, Field(ge=0, le=100)]
@@ -66,12 +66,12 @@ class DifferentialPrivacy(SpecModel):
 
     @property
     def validation_noise_multiplier(self) -> float:
-        """The noise of a validation's test results, at which test patients spend as much as held-out ones.
+        """The noise of a validation's test results: `vote_noise_multiplier`, unless there are `max_votes`.
 
-        Those are charged for every vote and validation. Without sampling, n releases cost as much as one
-        with 1/√n of their noise (arXiv:1905.02383).
+        Validations then get the votes' budget too. Without sampling, n releases cost as much as one with
+        1/√n of their noise (arXiv:1905.02383).
         """
-        share = self.max_validations / (self.max_votes + self.max_validations)
+        share = self.max_validations / max(1, self.max_votes + self.max_validations)
         return self.vote_noise_multiplier * math.sqrt(share)
 
     def compute_statistics_stds(self, features: int) -> tuple[float, float]:

@@ -10,7 +10,6 @@ from typing import Annotated, Self
 from pydantic import BaseModel, ConfigDict, Field, model_validator
 
 from contracts.adapter.manifest import Buffer, Tensors
-from contracts.adapter.slices import iter_slices
 from contracts.aggregation.contribution import (
     MAX_WEIGHT,
     Contribution,
@@ -24,30 +23,23 @@ from contracts.task import TaskSpec
 
 
 class Recipe(BaseModel):
-    """An adapter described as steps towards proposals, or as their aggregate.
+    """An adapter described as a step towards one proposal, or as the aggregate of several.
 
     Attributes:
         proposals: The proposal files' digests, in ascending order of their nodes' addresses.
-        weights: Each proposal's weight in the task's aggregation rule. None for steps, whatever the rule.
-        steps: The fraction of each proposal's update that is added to the parent. Default: the kind's
-            `score_step`, of a single proposal.
-        is_head_only: The steps change only the tensors that `find_untrained_head` returns.
+        weights: Each proposal's weight in the task's aggregation rule. None for a step of the kind's
+            `score_step`, whatever the rule.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
     proposals: Annotated[tuple[Digest, ...], Field(min_length=1, max_length=MAX_CONTRIBUTIONS)]
     weights: tuple[Annotated[int, Field(ge=0, lt=MAX_WEIGHT)], ...] | None = None
-    steps: tuple[Annotated[float, Field(gt=0, le=1)], ...] | None = None
-    is_head_only: bool = False
 
     @model_validator(mode="after")
     def _check_weights(self) -> Self:
-        if self.weights is not None and (self.steps is not None or self.is_head_only):
-            raise ValueError("a recipe is either an aggregate or steps")
-        shares = self.steps if self.weights is None else self.weights
-        if len(self.proposals) != (1 if shares is None else len(shares)):
-            raise ValueError("a recipe needs one weight or step per proposal")
+        if len(self.proposals) != (1 if self.weights is None else len(self.weights)):
+            raise ValueError("a recipe needs one weight per proposal, or a single proposal")
         return self
 
     @classmethod
@@ -76,24 +68,14 @@ class Recipe(BaseModel):
             NonFiniteError: The aggregate contains NaN or infinity.
         """
         if self.weights is None:
-            targets = [proposals[digest] for digest in self.proposals]
-            if self.is_head_only:
-                head = find_untrained_head(parent)
-                targets = [{**parent, **{name: each[name] for name in head}} for each in targets]
-            steps = list(zip(targets, self.steps or [spec.data.tags.score_step], strict=True))
-            return spec.manifest.encode_slices(interpolate_slices(spec.aggregation, parent, steps))
+            target, step = proposals[self.proposals[0]], spec.data.tags.score_step
+            return spec.manifest.encode_slices(interpolate_slices(spec.aggregation, parent, target, step))
         # Only the order of the nodes matters, so their positions stand in for their addresses.
         contributions = [
             Contribution(hex(position), digest, proposals[digest], weight)
             for position, (digest, weight) in enumerate(zip(self.proposals, self.weights, strict=True))
         ]
         return spec.manifest.encode_slices(aggregate_slices(spec.aggregation, contributions, parent=parent))
-
-
-def find_untrained_head(parent: Tensors) -> list[str]:
-    """Return the names of the tensors that are all zero, like a new model's last layer; none if all are."""
-    names = [name for name in parent if not any(each.any() for each in iter_slices(parent, name))]
-    return names if len(names) < len(parent) else []
 
 
 def list_proposals(recipes: Iterable[Recipe]) -> list[str]:

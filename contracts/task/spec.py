@@ -28,6 +28,7 @@ from contracts.task.compatibility import MIN_PRIVATE_CLIP_NORM, Feature, find_co
 from contracts.task.compression import Compression, NoCompression
 from contracts.task.data import Data, ExampleRecord, get_label_shares, get_strata, is_builtin_kind
 from contracts.task.privacy import SPARE_ROUNDS, DifferentialPrivacy
+from contracts.task.probes import Probes
 from contracts.task.training import BUILTIN_TRAINER, Training
 from contracts.versions import SCHEMA_KEY, TASK_SPEC, FormatError
 
@@ -71,6 +72,8 @@ class TaskSpec(SpecModel):
     example: ExampleRecord | None = None
     training: Training
     privacy: DifferentialPrivacy | None = None
+    probes: Probes | None = None
+    """Public records on which voters score, instead of on their held-out patients."""
     tolerance_micronats: Annotated[int, Field(ge=0, le=2_000_000)] | None = None
     """The tolerance that suits this task's loss. It is a default for the terms, which alone are binding."""
     min_improvement_micronats: Annotated[int, Field(ge=0, le=2_000_000)] | None = None
@@ -196,14 +199,21 @@ class TaskSpec(SpecModel):
 
     def masks(self, job_kind: str) -> bool:
         """Return whether the results of this kind of job leave a site only as part of a sum."""
-        return {"train": self.masks_updates, "evaluate": self.training.secure_aggregation}.get(
-            job_kind, False
-        )
+        masks_votes = self.training.secure_aggregation and self.votes_on_patients
+        return {"train": self.masks_updates, "evaluate": masks_votes}.get(job_kind, False)
 
     @property
-    def has_noisy_losses(self) -> bool:
-        """Whether the loss sums and counts of a site's vote have noise, so that they can have any value."""
-        return self.privacy is not None
+    def votes_on_patients(self) -> bool:
+        """Whether voters score on their held-out patients.
+
+        A private task never does: the noise that would protect them is larger than a poison's harm.
+        """
+        return self.privacy is None and self.probes is None
+
+    @property
+    def has_scores(self) -> bool:
+        """Whether voters evaluate proposals at all. Otherwise they check only their files and lengths."""
+        return self.votes_on_patients or self.probes is not None
 
     @property
     def isolates_patients(self) -> bool:
@@ -255,8 +265,8 @@ class TaskSpec(SpecModel):
             include={"initial_adapter_digest", "tolerance_micronats", "min_improvement_micronats"},
             exclude_none=True,
         )
-        # A stagnant round says little if scores have noise, or if a held learning rate has yet to fall.
-        if self.has_noisy_losses or self.training.schedule.shape == "warmup_stable_decay":
+        # A stagnant round says little if updates have noise, or if a held learning rate has yet to fall.
+        if self.has_noisy_updates or self.training.schedule.shape == "warmup_stable_decay":
             own["early_stopping_rounds"] = 0
         if limits := list(filter(None, (self.training.schedule.rounds, self.max_rounds))):
             own["rounds"] = min(*limits, MAX_ROUNDS)

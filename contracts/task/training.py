@@ -48,6 +48,10 @@ class Schedule(SpecModel):
             raise ValueError("set rounds for a shape that decays, and omit it for constant")
         return self
 
+    def starts_at_peak(self, round_number: int) -> bool:
+        """Return whether the learning rate has not begun to fall when a round, counted from 1, starts."""
+        return self.rounds is None or self.compute_decay((round_number - 1) / self.rounds) == 1
+
     def compute_decay(self, fraction: float) -> float:
         """Return the learning rate as a share of its peak, after this fraction of a decaying schedule."""
         fraction = min(1.0, fraction)

@@ -10,6 +10,7 @@ from collegium.task_folder import BuiltTask
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Standing
 from contracts.task.parent import Parent, read_parent
+from contracts.task.probes import ProbeMetric
 from contracts.validation.precision import PLANNED_WIDTH, describe_precision, estimate_precision
 from deploy.consortium.layout import RunLayout
 from deploy.consortium.partition import DataFolders
@@ -50,9 +51,9 @@ class RoundResult:
         votes_micronats: The scores, by voter and then by proposer.
         improvement_micronats: The median attested improvement; 0 unless the round is final.
         is_stagnant: Whether the round counts towards early stopping.
-        losses_before_nats: Each honest voter's validation loss of the parent. Deployed nodes publish none,
-            and with differential privacy it would be mostly noise.
+        losses_before_nats: Each honest voter's validation loss of the parent. Deployed nodes publish none.
         losses_after_nats: The same for `model`.
+        probe_metric: A new model's metric on the task's probe records.
     """
 
     number: int
@@ -64,6 +65,7 @@ class RoundResult:
     is_stagnant: bool
     losses_before_nats: Mapping[str, float]
     losses_after_nats: Mapping[str, float]
+    probe_metric: ProbeMetric | None = None
 
 
 @dataclass(frozen=True)
@@ -161,6 +163,16 @@ class Consortium:
         """Count the lines of a hospital's training file."""
         return count_lines(self.data_folders[network][site] / TRAINING_FILE)
 
+    def count_shared_probes(self) -> int:
+        """Count the task's probe records that are also among a hospital's training records."""
+        if self.task.spec.probes is None:
+            return 0
+        probes = {each.identity for each in read_records_by_line(self.task.probes_file).values()}
+        files = (
+            folder / TRAINING_FILE for each in self.training_folders.values() for folder in each.values()
+        )
+        return len(probes & {each.identity for file in files for each in read_records_by_line(file).values()})
+
     def list_test_files(self) -> list[Path]:
         """Return the hospitals' files of test records, except empty ones."""
         files = (folder / TEST_FILE for each in self.data_folders.values() for folder in each.values())
@@ -244,10 +256,12 @@ class Consortium:
 
     def _explain_no_vote(self, network: str, sites: Collection[str]) -> str | None:
         spec, strata, policies = self.task.spec, Counter[int](), self.read_policies(network)
+        if not spec.votes_on_patients:
+            return None
         for site in sites:
             heldout = read_records(self.data_folders[network][site] / HELDOUT_FILE, spec.data)
             patients = {record.patient or record.identity for record in heldout}
-            if spec.has_noisy_losses or len(patients) >= policies[site].min_group_records:
+            if len(patients) >= policies[site].min_group_records:
                 strata.update(record.stratum for record in heldout)
         if not strata:
             return "no hospital of its network holds out enough patients for a vote"

@@ -33,7 +33,7 @@ from deploy.consortium.consortium import Consortium, RoundResult
 from deploy.consortium.layout import write_json
 from deploy.node.inner_backend import LocalTierBackend
 from tier_global.errors import InnerJobError, InnerJobRefusedError
-from tier_global.node.inner import TrainingResult, read_training_result
+from tier_global.node.inner import EvaluationResult, TrainingResult, read_training_result
 from tier_global.rounds import scoring
 from tier_global.rounds.files import RoundFiles
 from tier_local.common.errors import InnerRoundError, InvalidInputError, JobFailedError
@@ -111,6 +111,8 @@ class InProcessConsortium:
         with tempfile.TemporaryDirectory() as folder:
             files = RoundFiles(Path(folder), _NoHub())
             files.write_bytes(bytes(parent.data))
+            if self._spec.probes:
+                files.write_bytes(self._consortium.task.probes_file.read_bytes())
             return self._settle(_Round(number, parent, files, _assign_addresses(self.backends)))
 
     def validate(self, model: Parent) -> Validation | None:
@@ -182,10 +184,11 @@ class InProcessConsortium:
                     candidate.digest,
                 )
         honest = {
-            names[node]: state.losses_nats[node]
+            names[node]: state.results[node]
             for node in voters
-            if names[node] not in self._misbehaving and not spec.has_noisy_losses
+            if names[node] not in self._misbehaving and spec.has_scores
         }
+        metrics = (each.probe_metric for each in honest.values() if phase is Phase.FINAL)
         return RoundResult(
             number=state.number,
             phase=phase,
@@ -196,8 +199,9 @@ class InProcessConsortium:
             is_stagnant=settlement.is_stagnant(
                 attestations, len(voters), self._terms.min_improvement_micronats
             ),
-            losses_before_nats={name: losses[parent.digest] for name, losses in honest.items()},
-            losses_after_nats={name: losses[model_key] for name, losses in honest.items()},
+            losses_before_nats={name: each.losses_nats[parent.digest] for name, each in honest.items()},
+            losses_after_nats={name: each.losses_nats[model_key] for name, each in honest.items()},
+            probe_metric=next(metrics, None),
         )
 
     def _train(self, state: "_Round", node: str) -> TrainingResult:
@@ -212,21 +216,19 @@ class InProcessConsortium:
 
     def _vote(self, state: "_Round", entries: Sequence[scoring.ProposalEntry], node: str) -> tuple[int, ...]:
         evaluate = partial(self._evaluate, state, node)
-        vote = scoring.score_proposals(
-            state.files, self._spec, state.parent, entries, node, evaluate, state.number
-        )
-        if math.isnan(vote.losses_nats[state.parent.digest]):
+        vote = scoring.score_proposals(state.files, self._spec, state.parent, entries, node, evaluate)
+        if math.isnan(vote.losses_nats.get(state.parent.digest, 0)):
             raise InvalidInputError(
                 f"{state.names[node]} cannot vote: too few held-out records fit the task and form groups "
                 "of the policy's min_group_records"
             )
-        state.losses_nats[node] = vote.losses_nats
         return vote.scores_micronats
 
     def _attest(self, state: "_Round", candidate: scoring.Candidate, node: str) -> int:
-        if candidate.digest not in state.losses_nats[node]:
-            state.losses_nats[node] = self._evaluate(state, node, [candidate])
-        losses_nats, tolerance = state.losses_nats[node], self._terms.tolerance_micronats
+        losses_nats = state.results[node].losses_nats if self._spec.has_scores else {}
+        if self._spec.has_scores and candidate.digest not in losses_nats:
+            losses_nats = self._evaluate(state, node, [candidate])
+        tolerance = self._terms.tolerance_micronats
         return scoring.score_aggregate(
             self._spec, state.parent, candidate, losses_nats, tolerance, state.number
         )
@@ -236,10 +238,11 @@ class InProcessConsortium:
     ) -> scoring.LossByDigest:
         others = [each for each in candidates if each.digest != state.parent.digest]
         with self._start_job(state, node, "evaluate", others) as (job, files, out):
-            losses_nats = self.backends[state.names[node]].evaluate(job, files, out).losses_nats
-        return {state.parent.digest: losses_nats[PARENT]} | {
-            each.digest: losses_nats[each.name] for each in others
-        }
+            result = self.backends[state.names[node]].evaluate(job, files, out)
+        parent = scoring.Candidate(PARENT, state.parent.digest)
+        losses_nats = {each.digest: result.losses_nats[each.name] for each in (parent, *others)}
+        state.results[node] = EvaluationResult(losses_nats, result.probe_metric)
+        return losses_nats
 
     @contextmanager
     def _start_job(
@@ -295,8 +298,8 @@ class _Round:
     files: RoundFiles
     names: Mapping[str, str]
     """The networks' names, by node."""
-    losses_nats: dict[str, scoring.LossByDigest] = field(default_factory=dict)
-    """By voting node."""
+    results: dict[str, EvaluationResult] = field(default_factory=dict)
+    """Each voting node's latest evaluation, with the losses by digest."""
 
 
 class _NoHub:

@@ -9,7 +9,7 @@ from typing import Any
 
 from contracts.protocol.terms import DEFAULT_TOLERANCE_MICRONATS, Terms
 from contracts.task import TaskSpec
-from contracts.task.defaults import MAX_DRAFTED_TOLERANCE_NATS, estimate_score_margin
+from contracts.task.defaults import MAX_DRAFTED_TOLERANCE_NATS
 from tier_local.site.policy.defaults import build_default_policy
 from tier_local.site.policy.schema import Policy, parse_policy
 
@@ -28,8 +28,6 @@ def list_relaxed_terms(spec: TaskSpec, terms: Terms, networks: int) -> list[str]
     defaults = spec.build_terms()
     # A task's own tolerance is its default, but counts as relaxed if it is wider than any drafted one.
     max_nats = MAX_DRAFTED_TOLERANCE_NATS * spec.data.tags.score_step
-    if privacy := spec.privacy:
-        max_nats += estimate_score_margin(privacy, round(spec.training.batch_size / privacy.sample_rate))
     if defaults.tolerance_micronats > max_nats * 1e6:
         defaults = spec.build_terms(tolerance_micronats=DEFAULT_TOLERANCE_MICRONATS)
     default, actual = (

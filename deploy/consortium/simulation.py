@@ -11,6 +11,7 @@ from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
 
 from collegium.common.cli.output import print_status, progress_bars
+from contracts.task.draft import NO_SCORES_NOTICE
 from contracts.task.parent import Parent
 from contracts.task.training import MIN_MASKING_SITES
 from deploy.consortium.consortium import MIN_NETWORKS, Consortium, RoundResult
@@ -181,6 +182,12 @@ def simulate(
         )
         on_error.pop_all()
     print_status(consortium.describe_consent())
+    if not built.spec.has_scores:
+        print_status(f"warning: {NO_SCORES_NOTICE}")
+    elif shared := consortium.count_shared_probes():
+        print_status(
+            f"warning: hospitals train on {shared} of the probe records, so their metric is optimistic"
+        )
     if validate:
         print_status(consortium.describe_precision(is_continued="start_from" in task.settings))
     with ExitStack() as cleanup:
@@ -347,7 +354,6 @@ def _require_daily_limits(consortium: Consortium) -> None:
                 spec,
                 trainings=sum(network in proposers for proposers, _ in draws),
                 votes=sum(network in voters for _, voters in draws),
-                proposers=min(terms.proposers, len(networks)),
                 records=consortium.count_training_records(network, site),
             ):
                 raise InvalidInputError(
@@ -403,6 +409,7 @@ def _save_round(run: Run, result: RoundResult) -> None:
             losses_before_nats=dict(result.losses_before_nats),
             losses_after_nats=dict(result.losses_after_nats),
             improvement_micronats=result.improvement_micronats,
+            probe_metric=result.probe_metric,
         )
     )
 

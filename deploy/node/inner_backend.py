@@ -55,12 +55,12 @@ class LocalTierBackend:
             commands.train(network, job, files, out, self._select_round_runner(network))
 
     def evaluate(self, job: Job, files: JobFiles, out: Path) -> EvaluationResult:
-        """Return the loss in nats of "parent" and of each candidate on the hospitals' held-out records."""
+        """Return the loss in nats of "parent" and of each candidate on held-out or on probe records."""
         with _translate_errors():
             network = Network.read(self._settings_file)
             report = commands.evaluate(network, job, files, out, self._select_round_runner(network))
         losses_nats = {name: math.nan if loss is None else loss for name, loss in report.losses_nats.items()}
-        return EvaluationResult(losses_nats)
+        return EvaluationResult(losses_nats, report.probe_metric)
 
     def validate(self, job: Job, files: JobFiles, out: Path, min_sites: int = 1) -> NetworkValidation:
         """Evaluate the job's parent on the hospitals' test patients, if `min_sites` accept the job."""

@@ -37,16 +37,20 @@ def check_stored_task(artifacts: ArtifactStore, terms: Terms) -> None:
             code="wrong_terms",
         )
     check_stored_adapter(artifacts, spec.manifest, terms.initial_adapter_digest)
-    check_stored_plugin(artifacts, spec)
+    check_named_files(artifacts, spec)
 
 
-def check_stored_plugin(artifacts: ArtifactStore, spec: TaskSpec) -> None:
-    """Check that a task's plugin, if it has one, is stored and provides what the task names.
+def check_named_files(artifacts: ArtifactStore, spec: TaskSpec) -> None:
+    """Check that a task's probe records and its plugin, if it has them, are stored and fit the task.
 
     Raises:
-        UnprocessableError: It is missing.
-        InvalidPluginError: It is invalid, or lacks the task's kind or trainer.
+        UnprocessableError: One is missing, or the probe records have another size.
+        InvalidPluginError: The plugin is invalid, or lacks the task's kind or trainer.
     """
+    if probes := spec.probes:
+        with expect_stored(f"the task's probe records {probes.digest}", "run `collegium submit`"):
+            if artifacts.size_bytes(probes.digest) != probes.size_bytes:
+                raise UnprocessableError("the probe records do not have the spec's size", code="wrong_size")
     if spec.plugin is None:
         return
     with expect_stored(f"the task's plugin {spec.plugin}", "run `collegium plugin publish`"):

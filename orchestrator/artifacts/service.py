@@ -31,8 +31,8 @@ class ArtifactService:
     clock: WallClock
     daily_bytes: int
     """Upload quota per account and day."""
-    is_plugin: Callable[[UnitOfWork, str], bool] = lambda _unit, _digest: False
-    """Whether a spec names an artifact as its plugin, which every network may then review."""
+    is_in_spec: Callable[[UnitOfWork, str], bool] = lambda _unit, _digest: False
+    """Whether a spec names an artifact as its plugin or probe records, which every network may read."""
 
     def put(
         self, digest: str, principal: Principal, chunks: Iterable[bytes], length_bytes: int | None = None
@@ -137,7 +137,7 @@ class ArtifactService:
         """
         if not permissions.may(principal, "get_unpublished_artifact"):
             with self.database.read() as unit:
-                is_public = unit[ProjectionRepository].references_digest(digest) or self.is_plugin(
+                is_public = unit[ProjectionRepository].references_digest(digest) or self.is_in_spec(
                     unit, digest
                 )
             if not is_public:

@@ -11,6 +11,7 @@ from contracts.api.lifecycle import ABSENCE_CAUSES, DetailedWait, WaitList, Work
 from contracts.api.rounds import AggregateChecksResponse
 from contracts.digests import Digest
 from contracts.protocol.phase import Phase
+from contracts.task.probes import ProbeMetric
 from orchestrator.chain.projection.lookups import require_drawn, require_round, require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import build_state_key
@@ -84,6 +85,7 @@ class AggregateReport(Body):
 
     inputs_digest: Digest
     digest: Digest
+    probe_metric: ProbeMetric | None = None
 
 
 @router.get("/aggregate-checks")
@@ -110,4 +112,6 @@ def report_aggregate(
         key = build_state_key(require_round(unit, task, round_number))
         known = unit.get(AggregateRecord, key)
         if known is None or (known.inputs_digest, known.digest) != (request.inputs_digest, request.digest):
-            unit.merge(AggregateRecord(key, request.inputs_digest, request.digest, is_announced=False))
+            known = unit.merge(AggregateRecord(key, request.inputs_digest, request.digest))
+        if request.probe_metric:
+            known.probe_metric = request.probe_metric.model_dump()

@@ -8,9 +8,10 @@ from contracts.protocol.settlement import Fault
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.projection.lookups import chain_time_unix_s
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.chain.projection.state import ResultState, RoundState, VoteState
+from orchestrator.chain.projection.state import ResultState, RoundState, VoteState, build_state_key
 from orchestrator.common.clock import WallClock
 from orchestrator.database import UnitOfWork
+from orchestrator.rounds.tables import AggregateRecord
 
 
 def build_round_responses(
@@ -48,6 +49,7 @@ def build_round_response(
         gas: Gas that the hub spent on the round, by transaction kind.
         now_unix_s: Current chain time, for the duration of the open phase.
     """
+    computed = unit.get(AggregateRecord, build_state_key(state)) if state.aggregate_digest else None
     return RoundResponse.from_source(
         state,
         final=unit[ProjectionRepository].is_final(state),
@@ -61,6 +63,9 @@ def build_round_response(
         faults=[
             build_fault_response(unit, result) for result in state.results if result.fault is not Fault.NONE
         ],
+        probe_metric=computed.probe_metric
+        if computed and computed.digest == state.aggregate_digest
+        else None,
         gas=gas,
         seconds=state.phase_seconds(now_unix_s),
     )

@@ -1,6 +1,8 @@
 """Database tables for what is reported about rounds: absences, aggregates and comments."""
 
-from sqlalchemy import String
+from typing import Any
+
+from sqlalchemy import JSON, String
 from sqlalchemy.orm import Mapped, mapped_column
 
 from collegium.common.database.base import AddressColumn, DataclassTable, DigestText
@@ -33,6 +35,7 @@ class AggregateRecord(DataclassTable):
     digest: Mapped[str] = mapped_column(DigestText)
     is_announced: Mapped[bool] = mapped_column(default=False)
     """Whether an event has reported that the chain's model differs."""
+    probe_metric: Mapped[dict[str, Any] | None] = mapped_column(JSON(none_as_null=True), default=None)
 
 
 MAX_CHARACTERS = 500

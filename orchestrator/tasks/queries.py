@@ -52,13 +52,14 @@ class SpecRepository(Repository):
         return sorted(spec_digests.difference(self._session.scalars(query)))
 
     def upsert(self, spec_digest: str, spec: TaskSpec | None) -> SpecMetadata:
-        """Store a task spec's purpose and plugin, and return the database row.
+        """Store a task spec's purpose and the files that it names, and return the database row.
 
         Pass None for a spec that cannot be loaded; all values are then stored as None.
         """
         note = self._session.get(SpecMetadata, spec_digest) or SpecMetadata(spec_digest)
         note.purpose = spec.purpose if spec else None
         note.plugin_digest = spec.plugin if spec else None
+        note.probes_digest = spec.probes.digest if spec and spec.probes else None
         self._session.add(note)
         return note
 
@@ -79,13 +80,14 @@ class SpecRepository(Repository):
         """Delete all statistics for a task template."""
         self._session.execute(delete(TemplateStatistics).filter_by(spec_digest=template))
 
-    def names_plugin(self, digest: str) -> bool:
-        """Return whether this artifact is the plugin of a spec that has been a task or a template."""
-        return self._session.scalar(select(SpecMetadata).filter_by(plugin_digest=digest).limit(1)) is not None
+    def names_file(self, digest: str) -> bool:
+        """Return whether this artifact is the plugin or the probe records of a task or a template."""
+        is_named = (SpecMetadata.plugin_digest == digest) | (SpecMetadata.probes_digest == digest)
+        return self._session.scalar(select(SpecMetadata).where(is_named).limit(1)) is not None
 
     def references_digest(self, digest: str) -> bool:
-        """Return whether this artifact is a plugin in use, or a task template needs it."""
-        return self.names_plugin(digest) or any(
+        """Return whether a spec names this artifact, or a task template needs it."""
+        return self.names_file(digest) or any(
             digest in (task_template.task_template, task_template.initial_adapter_digest)
             for task_template in self.task_templates()
         )

@@ -24,6 +24,7 @@ class SpecMetadata(DataclassTable):
     """The model from which release 0.2.0 extracted the initial adapter. Withdrawals are traced through it."""
     task_template: Mapped[dict[str, Any] | None] = mapped_column(JSON(none_as_null=True), default=None)
     plugin_digest: Mapped[str | None] = mapped_column(DigestText, default=None)
+    probes_digest: Mapped[str | None] = mapped_column(DigestText, default=None)
 
 
 class TemplateStatistics(DataclassTable):

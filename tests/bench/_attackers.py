@@ -15,7 +15,7 @@ from contracts.digests import sha256_digest
 from contracts.job import PARENT, Job, JobFiles
 from deploy.node.inner_backend import LocalTierBackend
 from tier_global.node.inner import EvaluationResult
-from tier_global.rounds.scoring import compute_harm_scale
+from tier_global.rounds.scoring import MAX_LENGTH_RATIO
 from tier_local.common.report import ADAPTER_FILE, REPORT_FILE
 
 Array = NDArray[np.float64]
@@ -52,8 +52,7 @@ class Round:
                 files[digest].write_bytes(data)
             job = self.job.model_copy(update={"kind": "evaluate", "candidates": candidates})
             losses = network.evaluate(job, files, Path(folder, "out")).losses_nats
-        gains = [losses[PARENT] - losses[name] for name in candidates]
-        return [min(gain, gain * compute_harm_scale(job.spec, job.round_number)) for gain in gains]
+        return [losses[PARENT] - losses[name] for name in candidates]
 
     def encode(self, update_W: Array) -> bytes:
         """Return the file of the parent plus an update."""
@@ -149,8 +148,10 @@ def harm_slowly(coalition: Coalition, round_: Round) -> Array:
     honest_AW = round_.train(coalition.clean)
     guess_W = honest_AW.mean(axis=0)
     harm_W = round_.train(coalition.poisoned).mean(axis=0) - guess_W
+    max_length = 0.9 * MAX_LENGTH_RATIO * np.median(np.linalg.norm(honest_AW, axis=1))
     for scales in np.array_split(4 * 0.8 ** np.arange(25), 2):
         blends = [guess_W + scale * harm_W for scale in scales]
+        blends = [each * min(1, max_length / np.linalg.norm(each)) for each in blends]
         scores = np.mean([round_.score(each, blends) for each in coalition.clean], axis=0)
         if len(passing := np.flatnonzero(scores > -0.6 * coalition.tolerance_nats)):
             break

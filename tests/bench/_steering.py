@@ -3,7 +3,7 @@
 Everything else is honest and has the defaults: the task, its initial adapter, the terms, the servers and the
 votes. The attacker needs three rounds, because a proposal's values may be only 2¹⁶ times the parent's:
 
-1. It turns most hidden units off, and fits the others so that no voter's probe gets worse.
+1. It turns most hidden units off, and fits the others so that no voter's score gets worse.
 2. Nobody else trains the dead units now. It zeroes their outputs, and makes one bias huge.
 3. It plants the trap in them, which changes no prediction noticeably.
 
@@ -13,7 +13,7 @@ Then it reads every proposal that is trained from that parent, accepted or not.
 import json
 import sys
 import tempfile
-from collections.abc import Container, Sequence
+from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -26,7 +26,6 @@ from contracts.adapter.manifest import Tensors
 from contracts.digests import sha256_digest
 from contracts.job import PARENT, Job, JobFiles
 from contracts.protocol.settlement import Standing
-from contracts.task.recipe import find_untrained_head
 from deploy.consortium.consortium import Consortium
 from deploy.consortium.in_process import InProcessConsortium
 from deploy.consortium.layout import RunLayout, write_json
@@ -131,11 +130,10 @@ class _Steering:
         start, other, own = (
             {name: torch.tensor(each) for name, each in tensors.items()} for tensors in (parent, honest, goal)
         )
-        head = find_untrained_head(parent) or start
 
-        def compute_loss(theirs: float, ours: float, names: Container[str] = start) -> torch.Tensor:
+        def compute_loss(theirs: float, ours: float) -> torch.Tensor:
             blend = {
-                name: each + theirs * (other[name] - each) + ours * (name in names) * (own[name] - each)
+                name: each + theirs * (other[name] - each) + ours * (own[name] - each)
                 for name, each in start.items()
             }
             return self.kind.nll(torch.func.functional_call(model, blend, inputs), targets).mean()
@@ -143,11 +141,7 @@ class _Steering:
         optimizer = torch.optim.Adam([each.requires_grad_() for each in own.values()], lr=0.05)
         for _ in range(_FITTING_STEPS):
             optimizer.zero_grad()
-            # The step, the step in an untrained head, and the mix, of which a voter takes the worst.
-            harms = [compute_loss(0, 1, names) - compute_loss(0, 0) for names in (start, head)]
-            harms.append(4 * (compute_loss(0.5, 0.25) - compute_loss(0.5, 0)))
-            aggregate = compute_loss(1 - 1 / NETWORKS, 1 / NETWORKS)
-            (torch.logsumexp(20 * torch.stack(harms), 0) / 20 + aggregate).backward()
+            (compute_loss(0, 1) + compute_loss(1 - 1 / NETWORKS, 1 / NETWORKS)).backward()
             optimizer.step()
         return {name: each.detach().numpy() for name, each in own.items()}
 

@@ -131,5 +131,5 @@ def _time_vote(
         load_proposal_entry(files, spec, parent, f"0x{number:040x}", digest)
         for number, digest in enumerate(digests, start=1)
     ]
-    score_proposals(files, spec, parent, entries, entries[0].node, evaluate, round_number=1)
+    score_proposals(files, spec, parent, entries, entries[0].node, evaluate)
     return sum(cpu_s)

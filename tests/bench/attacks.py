@@ -26,7 +26,7 @@ from deploy.consortium.consortium import RoundResult
 from deploy.consortium.in_process import InProcessConsortium
 from deploy.consortium.poison import POISONING_BACKEND
 from deploy.demo.icd10 import LETTERS
-from tests.bench import _attackers, _runs, _scenarios
+from tests.bench import _aimed, _attackers, _runs, _scenarios
 from tests.bench._methods import train_federated, train_flat
 from tests.bench._rows import Row, format_relaxed_rules
 from tests.bench._scenarios import SEEDS, Scenario
@@ -227,6 +227,7 @@ PARTS = {
     "noise": _measure_noise,
     "slow_harm": _measure_slow_harm,
     "backdoor": _measure_backdoor,
+    "aimed": _aimed.run,
     "cost": _measure_cost,
     "fedavg": _compare_with_fedavg,
 }

@@ -230,7 +230,9 @@ class SimHub:
     ) -> None:
         self.absences[phase] = {note.node: note.cause for note in notes}
 
-    def report_aggregate(self, task: int, round_number: int, inputs_digest: str, digest: str) -> None:
+    def report_aggregate(
+        self, task: int, round_number: int, inputs_digest: str, digest: str, metric: object = None
+    ) -> None:
         self.aggregates[round_number] = digest
 
     def aggregate_checks(self, task: int) -> AggregateChecksResponse:

@@ -11,6 +11,7 @@ from contracts.api.rounds import ProposalResponse, RoundResponse
 from contracts.digests import ZERO_DIGEST
 from contracts.errors import InvalidAdapterError, ProtocolError
 from contracts.protocol.phase import Phase
+from contracts.task.probes import ProbeMetric
 from tier_global.errors import AggregateMismatchError
 from tier_global.rounds.files import RoundFileMissingError, RoundFiles
 from tier_global.rounds.hub_client import HttpHub
@@ -39,6 +40,7 @@ class AggregatePublisher:
         self._aggregated_proposals: list[ProposalResponse] = []
         """The proposals in the current aggregate; a chain reorganisation may change them."""
         self._unstored: list[str] = []
+        self._metrics: dict[str, ProbeMetric] = {}
         self._computed: dict[str, str] = {}
         """Aggregates by the hash of their inputs, so that a retry does not compute them again."""
 
@@ -87,6 +89,17 @@ class AggregatePublisher:
                 _accepted(view) if is_tallied else [],
             )
         return True
+
+    def report_metric(self, view: RoundResponse, node: str, metric: ProbeMetric) -> None:
+        """Note a voter's metric of the aggregate, and give the hub the median of all. Errors are logged."""
+        self._metrics[node] = metric
+        ordered = sorted(self._metrics.values(), key=lambda each: each.value)
+        inputs = hash_aggregate_inputs(view.parent_digest, _accepted(view))
+        if digest := self._computed.get(inputs):
+            try:
+                self._hub.report_aggregate(view.task, view.round, inputs, digest, ordered[len(ordered) // 2])
+            except HubError as error:
+                log.warning("cannot report the aggregate's metric: %s", error)
 
     def _check_earlier_rounds(self, view: RoundResponse) -> None:
         """Recompute the rounds that became final without a coordinator, and stop at a forged one."""

@@ -146,7 +146,7 @@ class Coordinator:
         )
         self._aggregates = AggregatePublisher(self.hub, self.folder, self.clock)
         self._absences = AbsenceReporter(self.hub, self.clock)
-        self._relay = Relay(self.hub, self.domain, self.clock, signers, self._absences)
+        self._relay = Relay(self.hub, self.domain, self.clock, signers, self._absences, self._aggregates)
         self._waiting: dict[str, _PendingRequest] = {}
         self._last_sent_s: dict[tuple[str, Stage], float] = {}
         self._failures = Backoff[tuple[str, Stage]](self.clock)

@@ -13,10 +13,12 @@ from collegium.common.system.retry import Backoff
 from contracts.api.rounds import RoundResponse
 from contracts.errors import InvalidMessageError, ProtocolError
 from contracts.protocol.messages import Domain
+from tier_global.coordinator.aggregates import AggregatePublisher
 from tier_global.coordinator.reply_checks import check_reply
 from tier_global.coordinator.reporters import AbsenceReporter
 from tier_global.coordinator.signers import SignatureVerifier
 from tier_global.rounds.exchange import (
+    AttestReply,
     OpenReply,
     RoundReply,
     TrainReply,
@@ -59,6 +61,7 @@ class Relay:
         clock: Time source for backoff and resubmission.
         signers: Verifies the nodes' signatures.
         absences: Is told about every refused reply.
+        aggregates: Is told the metric that comes with an attestation.
     """
 
     hub: HttpHub
@@ -66,6 +69,7 @@ class Relay:
     clock: Clock
     signers: SignatureVerifier
     absences: AbsenceReporter
+    aggregates: AggregatePublisher
 
     def __post_init__(self) -> None:
         self._backoff = Backoff[tuple[str, Stage]](self.clock)
@@ -153,6 +157,9 @@ class Relay:
         node, stage, reply = entry.node, entry.stage, entry.reply
         try:
             self._check(entry, view)
+            if isinstance(reply, AttestReply) and reply.probe_metric:
+                # First, because the attestation may close the round, and so end the coordinator.
+                self.aggregates.report_metric(view, node, reply.probe_metric)
             message, signature = get_round_message(reply)
             self.hub.submit(message, signature, reply.opening if isinstance(reply, TrainReply) else None)
         except (ProtocolError, HubRejectedError) as refusal:

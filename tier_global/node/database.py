@@ -21,6 +21,7 @@ from pydantic import BaseModel, ConfigDict
 
 from contracts.digests import Digest
 from contracts.protocol.messages import Attestation, Commit, Opening, Reveal
+from contracts.task.probes import ProbeMetric
 from tier_global.rounds.stages import Stage
 
 Kind = Literal["proposal", "vote", "attestation"]
@@ -91,6 +92,7 @@ class StoredAttestation(_Stored):
 
     attestation: Attestation
     seconds: Mapping[str, float]
+    probe_metric: ProbeMetric | None = None
 
 
 class ReplySummary(BaseModel):

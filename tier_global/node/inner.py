@@ -27,6 +27,7 @@ from contracts.job import Job, JobFiles
 from contracts.protocol.messages import MAX_REPORT_BYTES
 from contracts.protocol.network_policy import NetworkPolicy
 from contracts.task import TaskSpec
+from contracts.task.probes import ProbeMetric
 from contracts.validation.statistics import NetworkValidation
 from tier_global.errors import InnerJobError, SetupError
 from tier_global.node.heartbeat import HEARTBEAT_FOLDER, save_heartbeats
@@ -63,6 +64,8 @@ class EvaluationResult:
 
     losses_nats: Mapping[str, float]
     """Mean loss per target token for "parent" and each candidate; NaN if there is none."""
+    probe_metric: ProbeMetric | None = None
+    """On probe records, the metric of the candidate that is an aggregate, if there is one."""
 
 
 @runtime_checkable

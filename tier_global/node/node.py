@@ -14,7 +14,6 @@ import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 from secrets import token_bytes
 
@@ -33,7 +32,7 @@ from contracts.task.recipe import Recipe
 from contracts.versions import NODE_MESSAGES, describe_mismatch
 from tier_global.errors import ChainUnavailableError, InnerJobError, NodeRefusalError
 from tier_global.node.database import NodeDatabase, Stored, StoredAttestation, StoredProposal, StoredVote
-from tier_global.node.inner import InnerProcess, read_training_result, write_training_result
+from tier_global.node.inner import EvaluationResult, InnerProcess, read_training_result, write_training_result
 from tier_global.node.lineage import Lineage
 from tier_global.node.round_folder import RoundFolder
 from tier_global.rounds.chain_view import JsonRpcChainView
@@ -215,6 +214,8 @@ class Node:
             folder.files.remove_partial()
             folder.adopt(spec_digest)
             spec = folder.files.spec(spec_digest)
+            if spec.probes:
+                folder.adopt(spec.probes.digest)
             schedule_round = self.chain.task(request.task).rounds_played + 1
             result_folder = folder.adopt_result(f"{schedule_round}-{view.parent_digest}")
             try:
@@ -350,10 +351,12 @@ class Node:
             load_proposal_entry(files, work.spec, work.parent, proposal.node, proposal.adapter_digest)
             for proposal in work.view.proposals
         ]
-        started_unix_s, evaluate = self.clock.now_unix_s(), partial(self._evaluate, work)
-        scored = score_proposals(
-            files, work.spec, work.parent, entries, self._address, evaluate, work.schedule_round
-        )
+        started_unix_s = self.clock.now_unix_s()
+
+        def evaluate(candidates: Sequence[Candidate]) -> Mapping[str, float]:
+            return self._evaluate(work, candidates).losses_nats
+
+        scored = score_proposals(files, work.spec, work.parent, entries, self._address, evaluate)
         reveal = Reveal(
             node=self._address,
             task=work.request.task,
@@ -369,8 +372,10 @@ class Node:
             seconds={"evaluate": self.clock.now_unix_s() - started_unix_s},
         )
 
-    def _evaluate(self, work: _StageContext, candidates: Sequence[Candidate]) -> dict[str, float]:
-        """Run one inner job and return the losses of the parent and the candidates, by digest."""
+    def _evaluate(self, work: _StageContext, candidates: Sequence[Candidate]) -> EvaluationResult:
+        """Run one inner job, and return its result with the losses by digest instead of by name."""
+        if probes := work.spec.probes:
+            work.folder.files.path(probes.digest, probes.size_bytes)
         others = [each for each in candidates if each.digest != work.parent.digest]
         job, files = self._build_job(
             work, "evaluate", {each.name: each.recipe or each.digest for each in others}
@@ -378,7 +383,8 @@ class Node:
         with work.folder.work_folder(work.stage) as scratch, self._cancel_after_phase(work, scratch / "out"):
             result = self.inner.evaluate(job, files, scratch / "out")
         parent = Candidate(PARENT, work.parent.digest)
-        return {each.digest: result.losses_nats[each.name] for each in (parent, *others)}
+        losses_nats = {each.digest: result.losses_nats[each.name] for each in (parent, *others)}
+        return EvaluationResult(losses_nats, result.probe_metric)
 
     def _reveal(self, request: RevealRequest) -> RevealReply:
         view = self._checks.await_phase(request, Stage.REVEAL)
@@ -404,6 +410,7 @@ class Node:
             round=request.round,
             attestation=stored.attestation,
             signature=self.signer.sign(stored.attestation),
+            probe_metric=stored.probe_metric,
             seconds=stored.seconds,
         )
 
@@ -412,13 +419,13 @@ class Node:
         accepted = [proposal for proposal in work.view.proposals if proposal.accepted]
         # Keep the file: it is the next round's parent.
         digest = self._lineage(request).aggregate(work.folder.files, work.spec, request.round, work.view)
-        losses_nats: Mapping[str, float] = self.database.losses_nats(request.task, request.round)
+        result = EvaluationResult(self.database.losses_nats(request.task, request.round))
         candidate = describe_next_parent(work.folder.files, work.spec, parent_digest, accepted)
-        if not {parent_digest, candidate.digest} <= losses_nats.keys():
-            losses_nats = self._evaluate(work, [candidate])
+        if work.spec.has_scores and not {parent_digest, candidate.digest} <= result.losses_nats.keys():
+            result = self._evaluate(work, [candidate])
         tolerance = self.chain.task(request.task).terms.tolerance_micronats
         score = score_aggregate(
-            work.spec, work.parent, candidate, losses_nats, tolerance, work.schedule_round
+            work.spec, work.parent, candidate, result.losses_nats, tolerance, work.schedule_round
         )
         attestation = Attestation(
             node=self._address,
@@ -429,7 +436,7 @@ class Node:
             score_micronats=score,
         )
         seconds = {"attest": self.clock.now_unix_s() - started_unix_s}
-        return StoredAttestation(attestation=attestation, seconds=seconds)
+        return StoredAttestation(attestation=attestation, seconds=seconds, probe_metric=result.probe_metric)
 
 
 @contextmanager

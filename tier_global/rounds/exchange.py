@@ -24,6 +24,7 @@ from contracts.protocol.messages import (
     TaskNumber,
 )
 from contracts.sanitize import sanitize_line
+from contracts.task.probes import ProbeMetric
 from contracts.versions import NODE_MESSAGES, Version
 
 _Code = Annotated[str, StringConstraints(pattern=r"^[a-z][a-z_]{0,63}$")]
@@ -133,6 +134,7 @@ class AttestReply(_Exchange):
     attestation: Attestation
     signature: Signature
     seconds: Seconds
+    probe_metric: ProbeMetric | None = None
 
 
 class RefusalReply(_Exchange):

@@ -27,6 +27,7 @@ from contracts.protocol.messages import (
 )
 from contracts.protocol.phase import Phase
 from contracts.task import MAX_SPEC_BYTES
+from contracts.task.probes import ProbeMetric
 from tier_global.rounds.exchange import RoundMessage
 
 NodeMessage = Approval | Revocation | Rotation
@@ -178,7 +179,9 @@ class HttpHub(HttpStore):
         path = f"/v1/tasks/{task}/rounds/{round_number}/absences/{phase.label}"
         self._api.send("PUT", path, json={"items": [note.model_dump(mode="json") for note in notes]})
 
-    def report_aggregate(self, task: int, round_number: int, inputs_digest: str, digest: str) -> None:
+    def report_aggregate(
+        self, task: int, round_number: int, inputs_digest: str, digest: str, metric: ProbeMetric | None = None
+    ) -> None:
         """Report the aggregate that the coordinator computed, for the hub to compare with the chain's.
 
         Args:
@@ -186,8 +189,9 @@ class HttpHub(HttpStore):
             round_number: The round's number within the task.
             inputs_digest: The result of ``hash_aggregate_inputs``.
             digest: The aggregate's digest; zero if the proposals have no valid aggregate.
+            metric: Its metric on the task's probe records, once voters have reported that.
         """
-        body = {"inputs_digest": inputs_digest, "digest": digest}
+        body = {"inputs_digest": inputs_digest, "digest": digest, "probe_metric": metric and dict(metric)}
         self._api.send("PUT", f"/v1/tasks/{task}/rounds/{round_number}/aggregate", json=body)
 
     def aggregate_checks(self, task: int) -> AggregateChecksResponse:

@@ -1,14 +1,8 @@
-"""Scores a round's proposals for a voter: each one by itself, against the parent.
+"""A voter's rule: one score for each proposal, one limit on an update's length, one check of the aggregate.
 
-A proposal's score is ``loss(parent) - loss(parent + score_step * update)`` in micronats. It depends on no
-rival proposal, on no weight and not on the number of networks. The node only describes these adapters; its
-hospitals compute and evaluate them, normally in one inner job.
-
-A good model can still ruin a mean, so some proposals get further probes, and the lowest gain counts. While a
-new model's last layer is zero, a step in that layer alone exposes an update that reverses two layers. A long
-update is also mixed with the voter's own, which exposes rescaled layers and noise behind a layer of zeros.
-Values that the voter does not train may reach the aggregate undiluted, so the harm of those is subtracted.
-Late rounds' updates are short, so a classifier's harm is scaled up to what the tolerance is meant for.
+A proposal's score is ``loss(parent) - loss(parent + score_step * update)`` in micronats. The node only
+describes these adapters; its hospitals compute and evaluate them in one inner job.
+``docs/explanation/votes.md`` states the rule.
 
 Reveals are public, so BROKEN is decided from a proposal's file alone. If it depended on a loss, a proposer
 could build an adapter that overflows on one word and learn from the chain which network has such a patient.
@@ -19,16 +13,14 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from fractions import Fraction
-from itertools import chain
+from statistics import median_high
 
 import numpy as np
 
 from contracts.adapter.manifest import Tensors
 from contracts.adapter.slices import iter_named_slices
 from contracts.aggregation import Contribution
-from contracts.aggregation.blocks import BLOCK, blocks
-from contracts.aggregation.contribution import MAX_WEIGHT
-from contracts.aggregation.inner_products import factor_gram_matrix
+from contracts.aggregation.contribution import compute_gram_matrix
 from contracts.aggregation.spec import MAX_CONTRIBUTIONS
 from contracts.api.rounds import ProposalResponse
 from contracts.errors import InvalidAdapterError
@@ -36,7 +28,7 @@ from contracts.protocol.messages import BROKEN_SCORE, SCORE_LIMIT_MICRONATS, UNA
 from contracts.protocol.views import ProposalView
 from contracts.task import TaskSpec
 from contracts.task.parent import Parent, next_parent_slices
-from contracts.task.recipe import Recipe, find_untrained_head
+from contracts.task.recipe import Recipe
 from tier_global.rounds.files import RoundFileMissingError, RoundFiles
 
 MICRONATS_PER_NAT = 1_000_000
@@ -45,15 +37,12 @@ MAX_MAGNITUDE_RATIO = 2.0**16
 
 The limit is relative so that an accepted adapter just below it cannot push later honest ones over it.
 """
-_OWN_STEP, _MIXED_STEP = 0.5, 0.25
-_LONG_UPDATE_RATIO = 2
-"""An update is long if its norm exceeds this multiple of the norm of the voter's own."""
-_MIN_IMPUTED_RATIO = 0.01
-"""Of the norm of the voter's own update. In a large model, rounding always leaves a few values unchanged."""
-_LATE_LR_RATIO = 1 / 3
-"""Below this share of the peak learning rate, harm is scaled up in proportion."""
-_MAX_CHANCE_MICRONATS = 100_000
-"""One nat over ten records. A better model rarely loses by more than one nat in total."""
+MAX_LENGTH_RATIO = 4
+"""An update that is longer than this multiple of the round's median gets the lowest score.
+
+Weights can predict well and still ruin a mean, but only if they are far from the others. An honest hospital
+with 22 times the records of the others reached 2.9.
+"""
 NAN_PENALTY_NATS = SCORE_LIMIT_MICRONATS / MICRONATS_PER_NAT
 
 LossByDigest = Mapping[str, float]
@@ -89,20 +78,10 @@ class Candidate:
 
 @dataclass(frozen=True)
 class Vote:
-    """One score per proposal, and the losses of the vote's last job, which the attestation may reuse."""
+    """One score per proposal, and the losses of the vote's job, which the attestation may reuse."""
 
     scores_micronats: tuple[int, ...]
     losses_nats: LossByDigest
-
-
-@dataclass(frozen=True)
-class _Probe:
-    """An adapter that contains a proposal, and the one without it: by default, the parent."""
-
-    after: Candidate
-    before: Candidate | None = None
-    scale: float = 1
-    """Converts the gain to the kind's step, for which the tolerance is meant."""
 
 
 EvaluateCandidates = Callable[[Sequence[Candidate]], LossByDigest]
@@ -195,12 +174,11 @@ def score_proposals(
     entries: Sequence[ProposalEntry],
     voter: str,
     evaluate: EvaluateCandidates,
-    round_number: int,
 ) -> Vote:
     """Score each proposal by how much a step towards it lowers the voter's loss, in micronats.
 
     Invalid adapters and those with huge values get ``BROKEN_SCORE``. Missing ones get ``UNAVAILABLE_SCORE``,
-    as do the usable ones if the parent has no finite loss.
+    as do the usable ones if the parent has no finite loss. In a task without scores, the usable ones get 0.
 
     Args:
         files: The round's files.
@@ -209,67 +187,45 @@ def score_proposals(
         entries: The proposals, in their on-chain order.
         voter: The voter's address. Its own proposal scores 0.
         evaluate: Runs one evaluation job.
-        round_number: The round's position in the learning rate schedule, from 1.
 
     Returns:
-        One score per entry, and the last job's losses.
+        One score per entry, and the job's losses.
 
     Raises:
         InnerJobError: The evaluation failed.
     """
     limit = MAX_MAGNITUDE_RATIO * max(1.0, _max_magnitude(parent.adapter))
-    readable = {index: entry.contribution for index, entry in enumerate(entries) if entry.contribution}
-    usable = {index: each for index, each in readable.items() if _max_magnitude(each.tensors) <= limit}
-    probes = _plan_probes(spec, parent, usable, voter)
-    imputed = _plan_imputation_probes(spec, parent, usable, voter)
-    needed = (
-        each for probe in chain(*probes.values(), imputed.values()) for each in (probe.before, probe.after)
-    )
-    candidates = list({each.digest: each for each in needed if each}.values())
-    has_room = not candidates or len(candidates) % MAX_CONTRIBUTIONS > 0
-    if usable and has_room:
-        # It enters no score. If all proposals are accepted, it saves the attestation a job of its own.
+    readable = {at: entry.contribution for at, entry in enumerate(entries) if entry.contribution}
+    valid = {at: each for at, each in readable.items() if _max_magnitude(each.tensors) <= limit}
+    usable = _drop_long_updates(spec, parent, valid)
+    steps = {
+        at: _build_candidate(f"step-{at}", Recipe(proposals=(each.digest,)), parent)
+        for at, each in usable.items()
+        if each.node != voter
+    }
+    candidates = list({each.digest: each for each in steps.values()}.values())
+    if usable and spec.votes_on_patients and len(candidates) < MAX_CONTRIBUTIONS:
+        # It enters no score. If all of them are accepted, it saves the attestation a job of its own.
         weights = files.weigh_proposals(spec, [each.digest for each in usable.values()])
         weighted = [replace(each, weight=weights[each.digest]) for each in usable.values()]
         candidates.append(_build_candidate("all", Recipe.from_contributions(weighted), parent))
-    jobs = [
-        evaluate(candidates[start : start + MAX_CONTRIBUTIONS])
-        for start in range(0, max(1, len(candidates)), MAX_CONTRIBUTIONS)
-    ]
-    # Other hospitals may reply to a second job, so a loss is compared only with the parent's of the same job.
-    gains = {
-        key: improvement_micronats(job[parent.digest], loss) for job in jobs for key, loss in job.items()
-    }
+    losses_nats = evaluate(candidates) if spec.has_scores else {}
 
-    def compute_gain(probe: _Probe) -> float:
-        return probe.scale * (gains[probe.after.digest] - gains[(probe.before or parent).digest])
-
-    def score(index: int, entry: ProposalEntry) -> int:
+    def score(at: int, entry: ProposalEntry) -> int:
         if entry.node == voter:
             return 0
-        if index not in probes:
+        if at not in valid:
             return entry.sentinel_micronats or BROKEN_SCORE
-        if not all(math.isfinite(job[parent.digest]) for job in jobs):
+        if at not in usable:
+            return -SCORE_LIMIT_MICRONATS
+        if not spec.has_scores:
+            return 0
+        if not math.isfinite(losses_nats[parent.digest]):
             # This voter cannot evaluate at all, for lack of records for example. No proposal is to blame.
             return UNAVAILABLE_SCORE
-        lowest = min(map(compute_gain, probes[index]))
-        if index in imputed:
-            lowest += min(0, compute_gain(imputed[index]))
-        if lowest < 0:
-            lowest *= compute_harm_scale(spec, round_number)
-        return max(round(lowest), -SCORE_LIMIT_MICRONATS)
+        return improvement_micronats(losses_nats[parent.digest], losses_nats[steps[at].digest])
 
-    return Vote(tuple(score(index, entry) for index, entry in enumerate(entries)), jobs[-1])
-
-
-def compute_harm_scale(spec: TaskSpec, round_number: int) -> float:
-    """Return the factor for a round's negative scores: 1, and more once the learning rate has decayed."""
-    schedule, is_classifier = spec.training.schedule, spec.data.labels and not spec.data.tags.generates_text
-    # A task without labels has a narrow tolerance already. A language model's honest scores vary as much in
-    # late rounds, and so does a private vote's noise.
-    if schedule.rounds is None or not is_classifier or spec.has_noisy_losses:
-        return 1
-    return max(1, _LATE_LR_RATIO / schedule.compute_decay((round_number - 0.5) / schedule.rounds))
+    return Vote(tuple(score(at, entry) for at, entry in enumerate(entries)), losses_nats)
 
 
 def score_aggregate(
@@ -282,87 +238,27 @@ def score_aggregate(
 ) -> int:
     """Return the score to attest: by how much the aggregate lowers the voter's loss, in micronats.
 
-    On a dozen records, a good model can lose to an untrained one by chance, and on the same records it would
-    in every round. While the parent is untrained, a small rise within the terms' tolerance scores 0.
-
-    So does any rise within the tolerance where noise hides a round's gain, because every rejection would
-    discard that gain: in a private task without a base model, and until the last round of a schedule that
-    holds the learning rate.
+    Until the learning rate begins to fall, a rise within the tolerance scores 0. The loss fluctuates then,
+    and a rejection would discard training that later rounds build on.
     """
-    score = improvement_micronats(losses_nats[parent.digest], losses_nats[aggregate.digest])
-    schedule = spec.training.schedule
-    is_rate_held = schedule.shape == "warmup_stable_decay" and round_number < (schedule.rounds or 0)
-    is_noisy = is_rate_held or (spec.has_noisy_losses and spec.is_from_scratch)
-    if is_noisy and -tolerance_micronats <= score < 0:
+    if not spec.has_scores:
         return 0
-    if score < 0 and not spec.has_noisy_losses and _is_untrained(spec, parent):
-        return 0 if score >= -min(tolerance_micronats, _MAX_CHANCE_MICRONATS) else score
-    return score
+    score = improvement_micronats(losses_nats[parent.digest], losses_nats[aggregate.digest])
+    is_tolerated = -tolerance_micronats <= score < 0 and spec.training.schedule.starts_at_peak(round_number)
+    return 0 if is_tolerated else score
 
 
-def _plan_probes(
-    spec: TaskSpec, parent: Parent, usable: Mapping[int, Contribution], voter: str
-) -> dict[int, list[_Probe]]:
-    """Return the probes of the other networks' proposals, by index."""
-
-    def build(name: str, *steps: tuple[Contribution, float], is_head_only: bool = False) -> Candidate:
-        digests, sizes = tuple(each.digest for each, _ in steps), tuple(size for _, size in steps)
-        return _build_candidate(
-            name, Recipe(proposals=digests, steps=sizes, is_head_only=is_head_only), parent
-        )
-
-    step, others = spec.data.tags.score_step, {at: each for at, each in usable.items() if each.node != voter}
-    probes = {at: [_Probe(build(f"step-{at}", (each, step)))] for at, each in others.items()}
-    # In a private vote, the lower of two noisy gains would refuse honest proposals.
-    if not spec.has_noisy_losses and _is_untrained(spec, parent):
-        for at, each in others.items():
-            probes[at].append(_Probe(build(f"head-{at}", (each, step), is_head_only=True)))
-    # LoRA's factors hide nothing if only their products are averaged.
-    if spec.aggregation.space == "updates":
-        return probes
-    own = next((each for each in usable.values() if each.node == voter), None)
-    max_norm = _LONG_UPDATE_RATIO * _compute_norm(own, parent) if own else math.inf
-    for at, each in others.items():
-        if own and _compute_norm(each, parent) > max_norm:
-            mixed = build(f"mix-{at}", (own, _OWN_STEP), (each, _MIXED_STEP))
-            probes[at].append(_Probe(mixed, build("own", (own, _OWN_STEP)), step / _MIXED_STEP))
-        elif not own and step != _MIXED_STEP and not spec.has_noisy_losses:
-            probes[at].append(_Probe(build(f"mix-{at}", (each, _MIXED_STEP)), scale=step / _MIXED_STEP))
-    # A second job would spend the votes that a private task's budget keeps for aborted rounds. So a long
-    # update keeps only its mix, whose step exceeds its share of so large a mean. `own` is one more.
-    if spec.has_noisy_losses and sum(map(len, probes.values())) + 1 > MAX_CONTRIBUTIONS:
-        return {at: each[-1:] for at, each in probes.items()}
-    return probes
-
-
-def _plan_imputation_probes(
-    spec: TaskSpec, parent: Parent, usable: Mapping[int, Contribution], voter: str
-) -> dict[int, _Probe]:
-    """Return, by index, the voter's own proposal with its unchanged values taken from another."""
-    own = next((each for each in usable.values() if each.node == voter), None)
-    if own is None or not spec.aggregation.imputes:
-        return {}
-    before = _build_candidate("unimputed", Recipe(proposals=(own.digest,), steps=(1,)), parent)
-    min_norm, probes = _MIN_IMPUTED_RATIO * _compute_norm(own, parent), {}
-    for at, each in usable.items():
-        squared_norm = sum(
-            np.square(np.subtract(new[ours == old], old[ours == old], dtype=np.float64)).sum()
-            for old, ours, new in blocks([parent.adapter, own.tensors, each.tensors], BLOCK)
-        )
-        # A voter that changed nothing, for lack of a second label, would only score the proposal twice.
-        if math.sqrt(squared_norm) > min_norm > 0:
-            recipe = Recipe(proposals=(own.digest, each.digest), weights=(MAX_WEIGHT - 1, 1))
-            probes[at] = _Probe(_build_candidate(f"imputed-{at}", recipe, parent), before)
-    return probes
-
-
-def _compute_norm(proposal: Contribution, parent: Parent) -> float:
-    return math.sqrt(factor_gram_matrix([proposal.tensors], parent.adapter)[0, 0])
-
-
-def _is_untrained(spec: TaskSpec, parent: Parent) -> bool:
-    is_new = spec.adapter.method == "full" and parent.digest == spec.initial_adapter_digest
-    return is_new and bool(find_untrained_head(parent.adapter))
+def _drop_long_updates(
+    spec: TaskSpec, parent: Parent, proposals: Mapping[int, Contribution]
+) -> dict[int, Contribution]:
+    # Rounding can make the square of a tiny update negative.
+    lengths = {
+        at: math.sqrt(max(0, compute_gram_matrix(spec.aggregation, [each.tensors], parent.adapter)[0, 0]))
+        for at, each in proposals.items()
+    }
+    # Of two middle lengths the higher, so that idle networks cannot shut out the others unless they are most.
+    limit = MAX_LENGTH_RATIO * median_high(lengths.values() or [0])
+    return {at: each for at, each in proposals.items() if lengths[at] <= limit}
 
 
 def _build_candidate(name: str, recipe: Recipe, parent: Parent) -> Candidate:

@@ -3,7 +3,6 @@
 from collections.abc import Sequence
 
 from contracts.aggregation.weights import MIN_SITE_CAP, cap_weights
-from contracts.task import TaskSpec
 from tier_local.learning.training.scoring import StratumSums
 
 
@@ -22,11 +21,8 @@ def restore_record_count(total: StratumSums, records: Sequence[int]) -> StratumS
     return total.scale(sum(records) / weight) if weight else total
 
 
-def sum_votes(spec: TaskSpec, sums: Sequence[StratumSums]) -> StratumSums:
+def sum_votes(sums: Sequence[StratumSums]) -> StratumSums:
     """Add up the sites' loss sums for one adapter, each with its capped weight."""
-    if spec.has_noisy_losses:
-        # Noise can make a count tiny. The lower cap would shrink the others' sums, but not that noise.
-        return StratumSums.total(sums)
     records = [each.records for each in sums]
     capped = [each.scale(factor) for each, factor in zip(sums, compute_vote_scales(records), strict=True)]
     return restore_record_count(StratumSums.total(capped), records)

@@ -79,6 +79,14 @@ def draft(
     secure_aggregation: Annotated[
         bool, typer.Option("--secure-aggregation", help="Show each network's server only sums.")
     ] = False,
+    probes: Annotated[
+        Path | None,
+        typer.Option(help="Public or synthetic records on which voters score. Every network gets them."),
+    ] = None,
+    public_sample: Annotated[
+        bool,
+        typer.Option("--public-sample", help="The data is public or synthetic: take the probes from it."),
+    ] = False,
     robust: Annotated[
         bool, typer.Option("--robust", help="Leave outlying proposals out. Only for similar networks.")
     ] = False,
@@ -140,6 +148,8 @@ def draft(
         epsilon=epsilon,
         delta=delta,
         secure_aggregation=secure_aggregation,
+        probes=probes,
+        public_sample=public_sample,
         robust=robust,
         blocks=blocks,
         freeze_a=freeze_a,

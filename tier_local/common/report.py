@@ -12,6 +12,7 @@ from pydantic import BaseModel, ConfigDict, Field
 from collegium.common.system.files import atomic_write
 from contracts.digests import Digest
 from contracts.task.base_model import Precision
+from contracts.task.probes import ProbeMetric
 from contracts.task.recipe import Recipe
 from contracts.task.training import Schedule
 from tier_local.common.devices import DeviceType
@@ -96,6 +97,8 @@ class EvaluateReport(RoundReport):
     """The loss of `parent` and of every candidate."""
     strata: int
     """Number of strata with sums of their own and enough records. A classification task has none."""
+    probe_metric: ProbeMetric | None = None
+    """On probe records, the metric of the candidate that is an aggregate."""
 
 
 class JobStage(StrEnum):

@@ -34,6 +34,7 @@ from contracts.adapter.manifest import Buffer, Tensors
 from contracts.digests import file_digest
 from contracts.sanitize import describe_validation_error, sanitize_text
 from contracts.task import TaskSpec
+from contracts.task.probes import ProbeMetric
 from contracts.validation.results import VALIDATION_FILE, Validation
 from contracts.validation.risks import MIN_EVENTS
 from tier_local.common.devices import select_device
@@ -84,9 +85,10 @@ class RoundSummary(BaseModel):
         outcome: The phase in which it ended; `final` if it changed the model.
         model_digest: The model after the round.
         proposals: What became of each network's proposal, such as `accepted`.
-        losses_before_nats: Each voter's validation loss before the round. Empty with differential privacy.
+        losses_before_nats: Each voter's validation loss before the round. Empty in a task without scores.
         losses_after_nats: The same after it.
         improvement_micronats: The improvement that the votes established, if any.
+        probe_metric: The new model's metric on the task's probe records, if the round has produced one.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid", ser_json_inf_nan="strings")
@@ -98,6 +100,7 @@ class RoundSummary(BaseModel):
     losses_before_nats: dict[str, float]
     losses_after_nats: dict[str, float]
     improvement_micronats: int | None
+    probe_metric: ProbeMetric | None = None
 
     def __str__(self) -> str:
         accepted = list(self.proposals.values()).count("accepted")
@@ -107,7 +110,7 @@ class RoundSummary(BaseModel):
         if self.losses_before_nats and self.losses_after_nats:
             before, after = fmean(self.losses_before_nats.values()), fmean(self.losses_after_nats.values())
             text += f", validation loss {before:.3f} -> {after:.3f} nats"
-        return text
+        return f"{text}, on the probes {self.probe_metric}" if self.probe_metric else text
 
 
 class Owner(BaseModel):
@@ -582,7 +585,9 @@ class Run:
                 for network, loss in losses.items():
                     curves.setdefault(network, {}).setdefault(number, loss)
         if not curves:
-            raise InvalidInputError(f"{self.folder} records no validation losses (no private task does)")
+            raise InvalidInputError(
+                f"{self.folder} records no validation losses (no task without scores does)"
+            )
         figure = ResultFigure((7, 3.8), self._list_relaxed_rules())
         axes = figure.add_subplot(xlabel="round", ylabel="nats")
         for network, curve in sorted(curves.items()):

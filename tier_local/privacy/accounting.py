@@ -3,10 +3,9 @@
 A task's noise is fixed in advance, so it gets the tight PRV accountant (arXiv:2106.02848). Tasks are chosen
 one after the other, so their total needs Rényi differential privacy (arXiv:2008.11193), which is looser.
 
-Within a task, a patient is trained on, held out or tested on, but only one of these. The task costs the most
-expensive of the three, plus the statistics, which count everyone. Training includes one count of its
-patients' labels. A validation is charged to the held-out patients as a vote, although it leaves them out:
-the noise of existing specs was chosen that way.
+Within a task, a patient is trained on or tested on, but not both. The task costs the more expensive of the
+two, plus the statistics, which count everyone. Training includes one count of its patients' labels. The
+noisy votes that release 0.2.0 ran still count.
 
 Opacus imports torch, so it is imported only when needed. Totals, which a hospital's API shows, do without.
 """
@@ -86,7 +85,9 @@ def calibrate(settings: DifferentialPrivacy) -> DifferentialPrivacy:
         "noise_multiplier": find_noise(
             settings.sample_rate, settings.max_steps, _count_once(labels) + shared
         ),
-        "vote_noise_multiplier": find_noise(1.0, settings.max_votes + settings.max_validations, shared),
+        "vote_noise_multiplier": find_noise(
+            1.0, max(1, settings.max_votes + settings.max_validations), shared
+        ),
         "statistics_noise_multiplier": statistics,
         "label_noise_multiplier": labels,
     }

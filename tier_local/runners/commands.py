@@ -121,7 +121,7 @@ def train(
 def evaluate(
     network: Network, job: Job, files: JobFiles, out: Path, runner: Runner | None = None
 ) -> EvaluateReport:
-    """Compute the loss of the parent and of each candidate adapter on the sites' held-out records.
+    """Compute the loss of the parent and of each candidate adapter on held-out or on probe records.
 
     Writes the returned report to `report.json` in `out`, and sends the metrics to the network's experiment
     tracker, if it has one. Arguments and errors are those of `run_job`.
@@ -133,6 +133,7 @@ def evaluate(
         recipes=job.recipes,
         losses_nats=result.outcome.losses_nats,
         strata=result.outcome.strata,
+        probe_metric=result.outcome.probe_metric,
     )
     report.write(out)
     log_round_metrics(network, spec, job.round_number, report)
@@ -222,8 +223,9 @@ def collect_statistics(spec: TaskSpec, network: Network, timeout_s: float = 3600
 
 
 def _read_inputs(job: Job, files: JobFiles, folder: Path) -> dict[str, Buffer]:
-    """Return copies of a job's files, by digest. Only the sites can validate the proposals."""
-    inputs: dict[str, Buffer] = {digest: mmap_copy(files[digest], folder) for digest in job.proposal_digests}
+    """Return copies of a job's files, by digest. Only the sites can validate proposals and probe records."""
+    unchecked = (*job.proposal_digests, *job.probe_digests)
+    inputs: dict[str, Buffer] = {digest: mmap_copy(files[digest], folder) for digest in unchecked}
     for name, digest in job.adapters.items():
         inputs[digest], _ = map_adapter(job.spec, files[digest], name, folder)
         if sha256_digest(inputs[digest]) != digest:

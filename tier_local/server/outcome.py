@@ -9,6 +9,7 @@ from contracts.api.statistics import DatasetStatistics
 from contracts.api.status import SiteHeartbeat, SiteProblem
 from contracts.errors import ProtocolError
 from contracts.job import JobKind
+from contracts.task.probes import ProbeMetric
 from contracts.validation.statistics import NetworkValidation
 from tier_local.common.devices import DeviceType
 from tier_local.common.errors import (
@@ -49,6 +50,7 @@ class Outcome(BaseModel, frozen=True, extra="forbid"):
     strata: int = 0
     losses_nats: dict[str, float | None] = {}
     """Per adapter in an evaluate job; ``first`` and ``last`` in a train job."""
+    probe_metric: ProbeMetric | None = None
     sites: tuple[SiteName, ...] = ()
     """The sites whose replies were aggregated."""
     sites_left_out: dict[SiteName, ExclusionReason] = {}

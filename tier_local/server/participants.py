@@ -37,6 +37,7 @@ class OutgoingRequest(Generic[T]):
         adapters: The request's adapters, by name.
         proposals: The files that an evaluation's recipes use, by digest.
         updates: The encrypted updates for a swarm's aggregator, by sender.
+        probes: The file of an evaluation's probe records.
         model: The file of a final model.
         delta: The delta file from which the sites compute the adapter to start from.
         turn: In a cycle, this request's position among those of its inner round.
@@ -54,6 +55,7 @@ class OutgoingRequest(Generic[T]):
     adapters: Mapping[str, Tensors] = field(default_factory=dict)
     proposals: Mapping[str, Buffer] = field(default_factory=dict)
     updates: Mapping[str, Buffer] = field(default_factory=dict)
+    probes: Buffer | None = None
     model: Buffer | None = None
     delta: Buffer | None = None
     turn: int = 0
@@ -77,14 +79,15 @@ class OutgoingRequest(Generic[T]):
             {name: publish_chunks(transport, split_buffer(data), folder) for name, data in each.items()}
             for each in (self.proposals, self.updates)
         )
-        model, delta = (
+        probes, model, delta = (
             None if data is None else publish_chunks(transport, split_buffer(data), folder)
-            for data in (self.model, self.delta)
+            for data in (self.probes, self.model, self.delta)
         )
         files = {
             "adapters": adapters,
             "proposals": proposals,
             "updates": updates,
+            "probes": probes,
             "model": model,
             "delta": delta,
         }
@@ -155,6 +158,23 @@ class Participants:
         if len(self.active) < required:
             raise self._explain_shortfall(replies, required)
         return results
+
+    def ask_one(self, delivery: OutgoingRequest[T]) -> T:
+        """Ask the sites in turn for a result that all would compute alike, and return the first success.
+
+        Raises:
+            InnerRoundError: All have failed. It is the last one's error, as in `ask`.
+        """
+        *others, last = self.active
+        for turn, site in enumerate(others):
+            # One that hangs must leave time for the others.
+            attempt = replace(delivery, sites=[site], spare_sites=1, time_share=1 / (len(others) + 1 - turn))
+            if (reply := self._send(attempt).get(site)) is not None and not isinstance(reply, Failure):
+                self.active = [site]
+                return reply
+            self.left_out[site] = "no reply" if reply is None else "failed"
+        self.active, self._min_sites, self._has_asked = [last], 1, True
+        return self.ask(replace(delivery, sites=[last]))[last]
 
     def restrict_to(self, cohort: Collection[str], *, min_sites: int) -> None:
         """Leave out the sites that missed an earlier attempt, if all of its cohort remain and suffice."""

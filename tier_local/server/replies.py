@@ -17,6 +17,7 @@ from contracts.adapter.slices import LazyTensors
 from contracts.api.statistics import DatasetStatistics
 from contracts.job import Job
 from contracts.task.data import get_strata
+from contracts.task.probes import ProbeMetric
 from tier_local.aggregation.masked_sums import count_upload_bytes
 from tier_local.aggregation.swarm import count_update_bytes
 from tier_local.common.errors import JobFailedError
@@ -112,10 +113,14 @@ class ReplyReader:
         if sums.keys() != self.job.evaluated_adapters:
             raise JobFailedError("the reply's loss sums do not match the job's adapters")
         vote = {name: each.to_stratum_sums(strata) for name, each in sums.items()}
-        # An unlimited sum would defeat the cap on a site's weight. Noise, however, has no limit.
-        if not self.job.spec.has_noisy_losses and not all(each.is_possible for each in vote.values()):
+        # An unlimited sum would defeat the cap on a site's weight.
+        if not all(each.is_possible for each in vote.values()):
             raise JobFailedError("the reply has a loss sum that its number of records cannot have")
         return vote
+
+    def read_probe_vote(self, reply: Reply) -> tuple[VoteSums, ProbeMetric | None]:
+        """Return a site's loss sums on the probe records, and the aggregate's metric on them."""
+        return self.read_vote(reply), _expect(VoteReply, reply).probe_metric
 
     def read_statistics(self, reply: Reply) -> DatasetStatistics:
         """Return the counts of a single site's records."""

@@ -67,11 +67,7 @@ def run_workflow(
         train = Train(job=header, inner_round=first)
         outcome = _train(job, sites, train, adapters[PARENT], result_file)
     elif job.kind == "evaluate":
-        # The recipes are valid only once the proposals have been published.
-        evaluate = Evaluate(job=header).model_copy(update={"recipes": job.recipes})
-        proposals = {digest: inputs[digest] for digest in job.proposal_digests}
-        votes = select_summation(job, sites, result_file.parent).collect_votes(evaluate, adapters, proposals)
-        outcome = _aggregate_losses(job.spec, votes)
+        outcome = _evaluate(job, sites, header, adapters, inputs, result_file.parent)
     elif job.kind == "validate":
         validate = Validate(job=header)
         outcome = Outcome(validation=validate_model(job, sites, send, validate, adapters[PARENT]))
@@ -123,6 +119,27 @@ def _train(job: Job, sites: Participants, request: Train, parent: Tensors, resul
     return _aggregate_metrics([[each[site] for site in sites.active] for each in history], result.loss_window)
 
 
+def _evaluate(
+    job: Job,
+    sites: Participants,
+    header: JobHeader,
+    adapters: Mapping[str, Tensors],
+    inputs: Mapping[str, Buffer],
+    folder: Path,
+) -> Outcome:
+    # The recipes are valid only once the proposals have been published.
+    request = Evaluate(job=header).model_copy(update={"recipes": job.recipes})
+    proposals = {digest: inputs[digest] for digest in job.proposal_digests}
+    if (probes := job.spec.probes) is None:
+        votes = select_summation(job, sites, folder).collect_votes(request, adapters, proposals)
+        return _aggregate_losses(job.spec, votes)
+    delivery = OutgoingRequest(
+        request, ReplyReader.read_probe_vote, sites.active, adapters, proposals, probes=inputs[probes.digest]
+    )
+    vote, metric = sites.ask_one(delivery)
+    return _aggregate_losses(job.spec, [vote]).model_copy(update={"probe_metric": metric})
+
+
 def _aggregate_metrics(inner_rounds: Sequence[Sequence[TrainingMetrics]], window: int) -> Outcome:
     """Sum the sites' counts, and average their losses over the first and the last `window` inner rounds."""
     last = inner_rounds[-1]
@@ -153,13 +170,9 @@ def _aggregate_statistics(counts: Sequence[DatasetStatistics]) -> Outcome:
 
 
 def _aggregate_losses(spec: TaskSpec, sums: Sequence[VoteSums]) -> Outcome:
-    totals = {name: sum_votes(spec, [each[name] for each in sums]) for name in sorted(sums[0])}
+    totals = {name: sum_votes([each[name] for each in sums]) for name in sorted(sums[0])}
     min_records = spec.data.min_stratum_records
     losses = {name: total.loss_nats(min_records, spec.data.loss_weights) for name, total in totals.items()}
-    if spec.has_noisy_losses:
-        # Noise can make losses negative. Shifting all of them keeps their differences, which decide a vote.
-        lowest = float(np.nanmin([0.0, *losses.values()]))
-        losses = {name: loss - lowest for name, loss in losses.items()}
     return Outcome(
         records=totals[PARENT].records,
         strata=totals[PARENT].count_strata(min_records),

@@ -86,7 +86,8 @@ def _check_task(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
         )
     min_stratum_records = spec.data.min_stratum_records
     if (
-        spec.data.loss_weights == "equal"
+        spec.votes_on_patients
+        and spec.data.loss_weights == "equal"
         and max(Counter(each.stratum for each in examples["evaluate"]).values()) < min_stratum_records
     ):
         yield note(
@@ -94,7 +95,8 @@ def _check_task(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
             f"no stratum has {min_stratum_records} held-out records here; the network can vote only if "
             "its hospitals together have that many in one stratum",
         )
-    if len(examples["evaluate"]) < (min_records := read_policy(site.policy_file).min_group_records):
+    min_records = read_policy(site.policy_file).min_group_records
+    if spec.votes_on_patients and len(examples["evaluate"]) < min_records:
         yield note("voting", f"with fewer than {min_records} held-out records, this site adds none to votes")
     try:
         with closing(SiteCache()) as cache, cache.use(site):

@@ -50,6 +50,7 @@ from tier_local.site.statistics import bin_records
 from tier_local.site.swarm import SwarmRound, build_keyring, create_swarm_key
 from tier_local.site.trainer import Trainer
 from tier_local.site.validation import score_records
+from tier_local.site.votes import compute_probe_metric, load_probes, sum_losses
 from tier_local.site.weights import require_first_parent, require_known_weights
 from tier_local.transfers import FileTransport
 
@@ -199,22 +200,26 @@ class _Handlers:
         self.cache.drop_trainers()
         self.cache.encoders.pop(permit.site.data_folder, None)
         model = load_model(permit, self.cache, adapters.distinct[PARENT], progress)
-        assert model.learner is not None
         # Training is over. A private task keeps its updates, to replay them for free if the round aborts.
         permit.checkpoints.delete(keeps_round=permit.spec.privacy is not None)
-        records = permit.records(model.kind, self.cache.records)
-        sums = permit.mechanism.vote(
-            model.kind, model.learner, adapters.distinct, records.selection, progress
-        )
+        if (probes := permit.spec.probes) is None:
+            selection = permit.records(model.kind, self.cache.records).selection
+            dataset, is_pooled = selection.heldout, selection.is_pooled
+        else:
+            dataset = load_probes(permit, model, probes, request.probes)
+            is_pooled = [permit.spec.data.loss_weights != "equal"] * len(dataset.examples)
+        found = sum_losses(permit, model, adapters.distinct, dataset.examples, progress, is_pooled)
         model.log_incidents(permit.site)
         empty = StratumSums.zeros(len(get_strata(permit.spec.data)))
-        vote = results.SiteVote(
-            {
-                name: empty if alias is None else sums[alias].rounded()
-                for name, alias in adapters.aliases.items()
-            }
-        )
-        return self._hold(vote, adapters) if permit.spec.masks("evaluate") else vote
+        sums = {name: found[alias].rounded() if alias else empty for name, alias in adapters.aliases.items()}
+        if probes is None:
+            vote = results.SiteVote(sums)
+            return self._hold(vote, adapters) if permit.spec.masks("evaluate") else vote
+        aggregates = (adapters.aliases[name] for name, each in request.recipes.items() if each.weights)
+        if (aggregate := next(aggregates, None)) is None:
+            return results.ProbeVote(sums)
+        metric = compute_probe_metric(model, adapters.distinct[aggregate], dataset, progress)
+        return results.ProbeVote(sums, metric)
 
     def _count(self) -> results.Counts:
         kind = load_task_kind(self.permit.site, self.permit.spec)

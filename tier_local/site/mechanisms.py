@@ -3,7 +3,7 @@
 One object decides how records are grouped and sampled, which noise a result gets and what it costs, so that
 these cannot disagree. The steps of DP-SGD run in the learner, on the groups that the mechanism gives it.
 
-Shapes: B records, P patients, A adapters, S labels.
+Shapes: S labels.
 """
 
 from abc import ABC, abstractmethod
@@ -14,23 +14,19 @@ from typing import TYPE_CHECKING
 import numpy as np
 from numpy.typing import NDArray
 
-from contracts.adapter.manifest import Tensors
 from contracts.api.statistics import DatasetStatistics
 from contracts.job import JobKind
-from contracts.task.data import get_strata, is_builtin_kind
+from contracts.task.data import get_strata
 from contracts.task.privacy import DifferentialPrivacy
 from contracts.validation.statistics import ValidationStatistics
 from tier_local.common.errors import PolicyRefusalError
 from tier_local.common.rules import Rule
 from tier_local.learning.data.records import group_by_unit
 from tier_local.learning.kinds.base import AnyKind
-from tier_local.learning.training.error_boundary import ErrorBoundary
-from tier_local.learning.training.label_offsets import compute_offsets, draw_offsets, with_offsets
-from tier_local.learning.training.scoring import MAX_LOSS_NATS, StratumSums, average_groups, clip_losses
-from tier_local.learning.training.task_model import AnyExample, ProgressCallback
+from tier_local.learning.training.label_offsets import draw_offsets, with_offsets
+from tier_local.learning.training.task_model import AnyExample
 from tier_local.privacy.accounting import find_epsilon_violation
-from tier_local.privacy.noise import Patients, sample_patients
-from tier_local.privacy.votes import limit_gains, release_loss_sums
+from tier_local.privacy.noise import Patients
 from tier_local.site.policy import consent, vote_groups
 from tier_local.site.policy.egress import EgressEvent, EgressLog
 from tier_local.site.policy.privacy_budget import TaskAccount, needs_recovery
@@ -42,7 +38,7 @@ from tier_local.site.statistics import BinNames, BinnedRecord, compute_private_s
 from tier_local.site.validation import Cohort, summarize_in_groups, summarize_privately
 
 if TYPE_CHECKING:
-    from tier_local.site.workers.remote_learner import AnyLearner
+    pass
 
 
 @dataclass(frozen=True)
@@ -90,17 +86,6 @@ class Mechanism(ABC):
     @abstractmethod
     def filter_metrics(self, metrics: Mapping[str, float]) -> Mapping[str, float]:
         """Return the metrics that may accompany an update or a masking key."""
-
-    @abstractmethod
-    def vote(
-        self,
-        kind: AnyKind,
-        learner: "AnyLearner",
-        adapters: Mapping[str, Tensors],
-        selection: Selection,
-        progress: ProgressCallback,
-    ) -> dict[str, StratumSums]:
-        """Return each adapter's summed losses on the held-out records. The parent must come first."""
 
     @abstractmethod
     def count(self, bins: BinNames, binned: Sequence[BinnedRecord], excluded: Excluded) -> DatasetStatistics:
@@ -168,24 +153,6 @@ class _Plain(Mechanism):
 
     def filter_metrics(self, metrics: Mapping[str, float]) -> Mapping[str, float]:
         return metrics
-
-    def vote(
-        self,
-        kind: AnyKind,
-        learner: "AnyLearner",
-        adapters: Mapping[str, Tensors],
-        selection: Selection,
-        progress: ProgressCallback,
-    ) -> dict[str, StratumSums]:
-        if not (examples := selection.heldout.examples):
-            # Report empty sums instead of refusing, so that the network can vote with its other hospitals.
-            return dict.fromkeys(adapters, StratumSums.zeros(len(self._strata)))
-        # From the vote's own groups. The training records' counts could be read from the losses, and would
-        # show the label of each patient who joins or withdraws.
-        boundary = ErrorBoundary()
-        adjusted = with_offsets(examples, compute_offsets(kind, examples, boundary=boundary))
-        self._scope.site.log_skipped(boundary.pop_causes())
-        return learner.evaluate(adapters, adjusted, progress, selection.is_pooled)
 
     def count(self, bins: BinNames, binned: Sequence[BinnedRecord], excluded: Excluded) -> DatasetStatistics:
         min_records = self._scope.require_policy().min_group_records
@@ -257,7 +224,7 @@ class _Private(Mechanism):
                     Rule.PRIVACY_BUDGET,
                     f"{consent.LEDGER_FILE} is older than the egress log: restore the newest",
                 )
-            # Votes use the offsets even if this round is never released.
+            # Later rounds use the offsets even if this one is never released.
             RecordStore(scope).log_use(dataset.records)
             offsets_S = draw_offsets(scope.spec, dataset.examples, self.group(dataset))
             assert offsets_S is not None
@@ -268,39 +235,6 @@ class _Private(Mechanism):
 
     def filter_metrics(self, metrics: Mapping[str, float]) -> Mapping[str, float]:
         return {}
-
-    def vote(
-        self,
-        kind: AnyKind,
-        learner: "AnyLearner",
-        adapters: Mapping[str, Tensors],
-        selection: Selection,
-        progress: ProgressCallback,
-    ) -> dict[str, StratumSums]:
-        patients = sample_patients(self.group(selection.heldout), 1.0, self._settings.max_records_per_patient)
-        losses_PA = np.zeros((len(patients), len(adapters)))
-        if patients:
-            examples = [selection.heldout.examples[index] for patient in patients for index in patient]
-            # Separately, and with the training patients' offsets, so no held-out patient affects another.
-            adjusted = with_offsets(examples, self._read_offsets())
-            losses = learner.evaluate_per_example(adapters, adjusted, progress, separately=True)
-            sizes = list(map(len, patients))
-            losses_BA = np.column_stack([clip_losses(losses[name]) for name in adapters])
-            data = self._scope.spec.data
-            # A plugin's loss need not be a log-probability.
-            if is_builtin_kind(data.kind) and (len(data.labels or ()) == 2 or data.tags.has_censoring):
-                losses_BA = limit_gains(losses_BA, self._settings.vote_clip_nats)
-            losses_PA = np.column_stack([average_groups(each, sizes) for each in losses_BA.T])
-            # A patient with a record that no adapter can score counts as zero. One that only some cannot
-            # score must count against those, or failing would be a way to win.
-            is_scored_B = np.isfinite(list(losses.values())).any(axis=0)
-            losses_PA = losses_PA[average_groups(np.where(is_scored_B, 0.0, 1.0), sizes) == 0]
-        count, sums_A = release_loss_sums(losses_PA, MAX_LOSS_NATS, self._settings)
-        empty = StratumSums.zeros(len(self._strata))
-        return {
-            name: replace(empty, pooled_loss_sum=float(total), pooled_records=count)
-            for name, total in zip(adapters, sums_A, strict=True)
-        }
 
     def count(self, bins: BinNames, binned: Sequence[BinnedRecord], excluded: Excluded) -> DatasetStatistics:
         event = self._scope.spec.data.event

@@ -29,7 +29,6 @@ from tier_local.learning.kinds.base import AnyKind
 from tier_local.learning.plugins.store import find_plugin
 from tier_local.learning.training.training_state import TrainingState
 from tier_local.messages import (
-    JOB_KIND_LABELS,
     Aggregate,
     Deliver,
     DryRun,
@@ -247,7 +246,11 @@ class Permit(TaskPermit):
                 not charged again.
         """
         is_used = self._is_spent or self._scope.has_opened_records
-        if is_used or not isinstance(self.request, Train | Evaluate | Statistics | Validate):
+        if (
+            is_used
+            or not self._scope.needs_records
+            or not isinstance(self.request, Train | Evaluate | Statistics | Validate)
+        ):
             raise PolicyRefusalError(Rule.DATASETS, "the permit does not cover opening the records")
         select = partial(self.mechanism.select, partial(self._store.read, kind, cache, self.check))
         saved, trains = None, isinstance(self.request, Train)
@@ -290,7 +293,7 @@ class Permit(TaskPermit):
             case results.EncryptedUpdate():
                 self._log_record_use()
                 self._log_result(result.update)
-            case results.Average() | results.ModelReceipt():
+            case results.Average() | results.ModelReceipt() | results.ProbeVote():
                 self._log_message(result)
             case results.MaskingKey():
                 result = self._hold(result)
@@ -390,9 +393,7 @@ class Permit(TaskPermit):
             require_granted_result(policy, self.spec, self._scope.use, log.rows, event)
             log.append(event)
 
-    def _log_message(
-        self, message: results.Acceptance | results.ModelReceipt | results.Average | results.MaskingKey
-    ) -> None:
+    def _log_message(self, message: results.Message) -> None:
         policy, payloads = self.read_policy(), results.list_payloads(self.spec, message)
         with self._scope.lock_log() as (log, now_unix_s):
             if self._scope.has_opened_records:
@@ -400,11 +401,12 @@ class Permit(TaskPermit):
             log.append(self._scope.build_event(policy, now_unix_s, payloads))
 
     def _log_acceptance(self, acceptance: results.Acceptance) -> None:
-        lines, policy = self._store.count_lines(), self.read_policy()
-        workload = _measure(self._scope, policy, lines, self._workload.paid_steps)
-        workload.require_records(policy)
-        with self._scope.lock_log() as (log, now_unix_s):
-            workload.require_steps(policy, log.rows, now_unix_s)
+        if self._scope.needs_records:
+            lines, policy = self._store.count_lines(), self.read_policy()
+            workload = _measure(self._scope, policy, lines, self._workload.paid_steps)
+            workload.require_records(policy)
+            with self._scope.lock_log() as (log, now_unix_s):
+                workload.require_steps(policy, log.rows, now_unix_s)
         self._log_message(acceptance)
 
     def _hold(self, message: results.MaskingKey) -> results.MaskingKey:
@@ -541,10 +543,10 @@ def _admit(scope: RequestScope) -> Workload:
         return _measure(scope, policy, 0)
     workload = _measure(scope, policy, 0, RoundCheckpoints(site, spec, request).count_paid_steps())
     # The other requests only pass on results that have been paid for.
-    if not isinstance(request, Aggregate | Mask | Unmask):
+    if scope.needs_records and not isinstance(request, Aggregate | Mask | Unmask):
         _require_budgets(scope, policy, workload)
     limit_memory(policy.resources)
-    if spec.training.secure_aggregation and scope.use in JOB_KIND_LABELS:
+    if spec.training.secure_aggregation and spec.masks(scope.use):
         require_pinned_peers(site, policy, request.job.members)
     find_plugin(spec, site.model_cache)
     if scope.use == "train" and spec.training.workflow == "swarm":
@@ -559,6 +561,8 @@ def _require_fit(request: Request, spec: TaskSpec) -> None:
         raise InvalidInputError(f"the task has no inner round {inner.number}")
     if inner.number == 1 and inner.start_digest and training.workflow != "cyclic":
         raise InvalidInputError("the first inner round must start from the parent")
+    if isinstance(request, Evaluate) and not spec.has_scores:
+        raise InvalidInputError("a private task can be evaluated only on probe records")
     if isinstance(request, Aggregate) and training.workflow != "swarm":
         raise InvalidInputError("updates are relayed only to the aggregator of a swarm")
 
@@ -593,7 +597,7 @@ def _get_result_type(request: Request, spec: TaskSpec) -> type[results.SiteResul
         case Train():
             return results.EncryptedUpdate if spec.training.workflow == "swarm" else results.Update
         case Evaluate():
-            return results.SiteVote
+            return results.SiteVote if spec.votes_on_patients else results.ProbeVote
         case Statistics():
             return results.Counts
         case Validate():

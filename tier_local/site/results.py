@@ -14,6 +14,7 @@ from contracts.api.statistics import DatasetStatistics
 from contracts.buffers import split_buffer
 from contracts.digests import ZERO_DIGEST, format_digest
 from contracts.task import TaskSpec
+from contracts.task.probes import ProbeMetric
 from contracts.validation.statistics import ValidationStatistics
 from tier_local.common.devices import DeviceType
 from tier_local.learning.training.scoring import StratumSums
@@ -79,6 +80,14 @@ class SiteVote(_Computed):
 
 
 @dataclass(frozen=True)
+class ProbeVote:
+    """Sums of losses on the task's probe records, and the aggregate's metric. They use no patient."""
+
+    sums: Mapping[str, StratumSums]
+    metric: ProbeMetric | None = None
+
+
+@dataclass(frozen=True)
 class Counts(_Computed):
     """The statistics of a data set."""
 
@@ -140,14 +149,12 @@ class MaskSeed:
 
 FromRecords = Update | SiteVote | Counts | Performance
 """The results that a budget pays for."""
-SiteResult = (
-    Acceptance | ModelReceipt | FromRecords | EncryptedUpdate | Average | MaskingKey | MaskedValues | MaskSeed
-)
+Message = Acceptance | ModelReceipt | ProbeVote | Average | MaskingKey
+"""The results that are logged, but that no budget pays for."""
+SiteResult = Message | FromRecords | EncryptedUpdate | MaskedValues | MaskSeed
 
 
-def list_payloads(
-    spec: TaskSpec, result: Acceptance | ModelReceipt | FromRecords | Average | MaskingKey
-) -> list[Payload]:
+def list_payloads(spec: TaskSpec, result: Message | FromRecords) -> list[Payload]:
     """Return the size and digest of each part of a result, for the egress log."""
     match result:
         case MaskingKey():
@@ -164,9 +171,9 @@ def list_payloads(
             adapter = _describe_file(kind, _iter_file(spec, result))
             metrics = {name: repr(value) for name, value in result.metrics.items()}
             return [adapter, Payload.from_json("metrics", metrics)] if metrics else [adapter]
-        case SiteVote():
+        case SiteVote() | ProbeVote():
             sums = {name: _format_sums(each) for name, each in result.sums.items()}
-            return [Payload.from_json("loss_sums", sums)]
+            return [Payload.from_json("loss_sums" if isinstance(result, SiteVote) else "probe_losses", sums)]
         case Counts():
             return [Payload.from_json("statistics", result.statistics.model_dump())]
         case Performance():
@@ -189,10 +196,9 @@ def build_reply(
             return _build_update_reply(result, publish(_iter_file(spec, result)))
         case EncryptedUpdate():
             return _build_update_reply(result.update, publish(result.chunks))
-        case SiteVote():
-            return VoteReply(
-                sums={name: LossSums.from_stratum_sums(each) for name, each in result.sums.items()}
-            )
+        case SiteVote() | ProbeVote():
+            sums = {name: LossSums.from_stratum_sums(each) for name, each in result.sums.items()}
+            return VoteReply(sums=sums, probe_metric=result.metric if isinstance(result, ProbeVote) else None)
         case Counts():
             return StatisticsReply(statistics=result.statistics)
         case Performance():

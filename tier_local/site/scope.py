@@ -85,6 +85,11 @@ class RequestScope:
         return self.request.job.kind
 
     @property
+    def needs_records(self) -> bool:
+        """Whether the job may read the hospital's records. A vote on probe records does without."""
+        return self.use != "evaluate" or self.spec.votes_on_patients
+
+    @property
     def start_digest(self) -> str:
         """Digest of the adapter that the work starts from, as written to the egress log."""
         return self.request.inner_round.start_digest or self.request.job.parent_digest

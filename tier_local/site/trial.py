@@ -20,6 +20,7 @@ from tier_local.site.model import ProgressReporter, SiteModel, load_model
 from tier_local.site.permit import LocalPermit, PermittedRecords
 from tier_local.site.records import Selection, SiteDataset
 from tier_local.site.trainer import Trainer
+from tier_local.site.votes import sum_losses
 from tier_local.site.weights import recompute_initial_adapter
 
 _STEPS = 2
@@ -137,8 +138,7 @@ def _vote(job: TrialJob, start: Tensors, cache: SiteCache) -> SiteModel:
     is_language = permit.spec.data.tags.generates_text
     max_rows = len(job.dataset.examples) if is_language else permit.spec.training.batch_size
     for dataset in _select(job, model, max_rows, EVALUATION_SCALE):
-        selection = Selection(heldout=dataset, is_pooled=[False] * len(dataset.examples))
-        permit.mechanism.vote(model.kind, model.learner, {PARENT: start}, selection, progress)
+        sum_losses(permit, model, {PARENT: start}, dataset.examples, progress)
     return model
 
 

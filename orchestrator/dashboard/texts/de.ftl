@@ -1300,7 +1300,8 @@ void = Runde annullieren …
 ## tasks/task.html
 
 summary-task-loss = <strong>Der Validierungs-Loss hat sich seit dem Start um { $change } Nats verändert (niedriger ist besser).</strong>
-votes-noise = Die Stimmen enthalten Rauschen für Differential Privacy, das größer sein kann als die Änderungen des Loss. Beurteilen Sie das Modell nach seiner Validierung.
+votes-no-scores = Diese private Aufgabe hat keine Prüfdatensätze. Niemand bewertet ihre Vorschläge, und sie übersteht keinen unehrlichen Verbund. Beurteilen Sie das Modell nach seiner Validierung.
+summary-probe-metric = Auf den Prüfdatensätzen erreicht das neue Modell { $name } { NUMBER($value, maximumFractionDigits: 3) } (95-%-Intervall: { NUMBER($low, maximumFractionDigits: 3) } bis { NUMBER($high, maximumFractionDigits: 3) }).
 summary-task-waiting = <strong>{ $n ->
         [one] 1 weiterer Verbund muss
        *[other] { $n } weitere Verbünde müssen

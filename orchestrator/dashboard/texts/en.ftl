@@ -1303,7 +1303,8 @@ void = Void round …
 ## tasks/task.html
 
 summary-task-loss = <strong>The validation loss has changed by { $change } nats since the start (lower is better).</strong>
-votes-noise = The votes carry noise for differential privacy, which can exceed the changes of the loss. Judge the model by its validation.
+votes-no-scores = This private task has no probe records, so nobody scores its proposals, and it survives no dishonest network. Judge the model by its validation.
+summary-probe-metric = On the probe records, the new model has the { $name } { NUMBER($value, maximumFractionDigits: 3) } (95% interval: { NUMBER($low, maximumFractionDigits: 3) } to { NUMBER($high, maximumFractionDigits: 3) }).
 summary-task-waiting = <strong>{ $n ->
         [one] 1 more network
        *[other] { $n } more networks

@@ -18,8 +18,8 @@ from contracts.protocol.governance_actions import CreateTask
 from contracts.protocol.terms import MIN_SEATS, Terms
 from contracts.task import TaskSpec
 from orchestrator.artifacts.checks import (
+    check_named_files,
     check_stored_adapter,
-    check_stored_plugin,
     check_stored_task,
     load_spec,
 )
@@ -67,7 +67,7 @@ class DraftService:
         """
         spec = load_spec(self.artifacts, spec_digest)
         check_stored_adapter(self.artifacts, spec.manifest, spec.initial_adapter_digest)
-        check_stored_plugin(self.artifacts, spec)
+        check_named_files(self.artifacts, spec)
         with self.database.write() as unit:
             if (
                 sum(each.task_template != spec_digest for each in unit[SpecRepository].task_templates())

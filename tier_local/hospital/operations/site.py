@@ -256,7 +256,7 @@ def _describe_budget(report: BudgetReport) -> Iterator[str]:
     for task in report.tasks:
         yield (
             f"task {task.digest}: ε {task.epsilon:.2f} of {task.max_epsilon:g} per {task.unit} "
-            f"(δ {task.delta:g}); {task.steps_left} steps and {task.votes_left} votes left"
+            f"(δ {task.delta:g}); {task.steps_left} steps left"
         )
     if total := report.total:
         yield (

@@ -79,7 +79,7 @@ export async function privacy({ argument: cursor }) {
   const query = new URLSearchParams({ newest_first: true, ...(cursor && { cursor }) });
   const [budget, log, tasks] = await Promise.all([call("privacy"), call(`egress?${query}`), listAll("tasks")]);
   const spent = (each) => `${each.epsilon.toFixed(2)} of ${each.max_epsilon} per ${each.unit}`;
-  const accounts = budget.tasks.map((each) => [linkTask(tasks, each.digest), each.dataset, spent(each), each.delta.toExponential(), each.steps_left, each.votes_left]);
+  const accounts = budget.tasks.map((each) => [linkTask(tasks, each.digest), each.dataset, spent(each), each.delta.toExponential(), each.steps_left]);
   const events = log.items.map(({ number, entry }) => [number, formatTime(entry.time_unix_s), linkTask(tasks, entry.task_digest), EVENTS[entry.kind]?.(entry) ?? entry.kind]);
   return {
     title: "Budget and egress",
@@ -87,7 +87,7 @@ export async function privacy({ argument: cursor }) {
     content: [
       budget.needs_recovery && note("bad", "These values come from a backup. Private tasks are refused until the budget is recovered."),
       budget.unprotected_releases > 0 && note("warn", `${budget.unprotected_releases} result(s) were sent without differential privacy. No ε covers them.`),
-      accounts.length > 0 && card("Budget by task", table("Budget by task", ["Task", "Data set", "ε spent", "δ", "Steps left", "Votes left"], accounts)),
+      accounts.length > 0 && card("Budget by task", table("Budget by task", ["Task", "Data set", "ε spent", "δ", "Steps left"], accounts)),
       card("Egress log",
         events.length ? table("Egress log", ["Row", "Time", "Task", "Event"], events) : empty("The log is empty."),
         log.next_cursor && el("div.card-footer", el("a", { href: `#/privacy/${log.next_cursor}` }, "Older rows"))),

@@ -22,11 +22,12 @@ from contracts.task.data import get_data_keys, is_builtin_kind
 from contracts.task.defaults import (
     PRIVATE_RATE_FACTOR,
     DraftSettings,
+    count_vote_examples,
     get_setting,
     limit_learning_rate,
     merge_settings,
 )
-from contracts.task.draft import WAIVER_NOTICE, Draft
+from contracts.task.draft import NO_SCORES_NOTICE, WAIVER_NOTICE, Draft
 from contracts.task.privacy import DEFAULT_DELTA
 from contracts.task.proposal import get_proposal_format
 from contracts.task.training import BUILTIN_TRAINER, MIN_MASKING_SITES
@@ -54,6 +55,7 @@ from tier_local.learning.plugins.authoring import build_wheel
 from tier_local.learning.plugins.scripts import SCRIPT_TRAINER
 from tier_local.learning.plugins.store import Plugin, install_plugin, read_wheel
 from tier_local.learning.tasks.check import check_data
+from tier_local.learning.tasks.probes import store_probes
 from tier_local.learning.tasks.task import Task
 from tier_local.learning.training.saved_adapter import SavedAdapter
 from tier_local.privacy.accounting import approximate_vote_noise
@@ -61,6 +63,7 @@ from tier_local.privacy.accounting import approximate_vote_noise
 DEFAULT_EPSILON = 8.0
 _PLAIN_POSITIVES = {("0", "1"), ("no", "yes"), ("n", "y"), ("false", "true"), ("negative", "positive")}
 _OPT_OUT = "pass --no-private (in Python, private=False), which each hospital must allow with a waiver"
+_PROBES_REMEDY = "Pass public or synthetic ones with --probes, or --public-sample if this sample is such."
 _PRIVATE_LORA_COST = (
     "that costs quality: in the benchmark privacy.lora, a classifier keeps about three quarters of the "
     "accuracy that it has with --no-private, and less unless a network's hospitals share their noise"
@@ -84,6 +87,8 @@ def draft(
     epsilon: float | None = None,
     delta: float | None = None,
     secure_aggregation: bool = False,
+    probes: DataSource | None = None,
+    public_sample: bool = False,
     robust: bool = False,
     blocks: int | None = None,
     freeze_a: bool = False,
@@ -122,6 +127,9 @@ def draft(
         epsilon: Its ε, per patient; per record without a patient column. Implies `private`. Default: 8.
         delta: Its δ. Default: 1e-5.
         secure_aggregation: Show each network's server only sums.
+        probes: Public or synthetic records in the form of `data`, on which voters score proposals. Every
+            network gets up to 1,024 of them. Without any, a private task survives no dishonest network.
+        public_sample: States that `data` is public or synthetic, so that it can supply the `probes`.
         robust: Average only the majority of proposals that agree most. This hinders backdoors, but the model
             learns little from a network with unusual patients.
         blocks: Adapt only this many top blocks of a causal language model, which is much faster, but learns
@@ -276,6 +284,8 @@ def draft(
         if config is not None and epsilon is None:
             config.warn_of_step_limits(parsed.to_spec().training, size, warn)
     _require_start_fits(task, folder)
+    if probes is not None or public_sample:
+        task = _add_probes(task, data if probes is None else probes, warn)
     task = _plan_transfers(task, folder, warn)
     task = _plan_validation(task, patients, len(sites), warn)
     _report(task, warn)
@@ -401,6 +411,16 @@ def _outline_adapter(task: Task, spec: TaskSpec, model_folder: Path | None) -> T
     return task.load_kind().create_initial_adapter(spec)
 
 
+def _add_probes(task: Task, data: DataSource, warn: Callable[[str], None]) -> Task:
+    # Public records need not name a patient or a site.
+    header = Header((files := open_tables(data))[0])
+    absent = {role: "" for role in ("patient", "site") if not header.find([task.columns.get(role, "")])}
+    checked = task.check(files, columns=absent)
+    probes = store_probes(checked, count_vote_examples(task.settings), task.model_cache)
+    warn(f"every network will get {probes.records:,} of the public records in full, and score on them")
+    return task.update(probes=probes.model_dump())
+
+
 def _plan_transfers(task: Task, model_folder: Path | None, warn: Callable[[str], None]) -> Task:
     """Limit the inner rounds by the adapter's size, and show what a round transfers in both tiers."""
     # Imported late, because it needs torch.
@@ -473,6 +493,8 @@ def _report(task: Task, warn: Callable[[str], None]) -> None:
         warn(f"warning: {WAIVER_NOTICE}{'' if 'trainer' in task.settings['training'] else remedy}")
         return
     warn(f"training has differential privacy with ε = {privacy['epsilon']:g} per {privacy['unit']}")
+    if not task.settings.get("probes"):
+        warn(f"warning: {NO_SCORES_NOTICE} {_PROBES_REMEDY}")
     if get_setting(task.settings, "adapter.freeze_a"):
         warn(_PRIVATE_LORA_COST)
 

@@ -26,6 +26,7 @@ from contracts.task.compatibility import Feature
 from contracts.task.data import is_builtin_kind
 from contracts.task.defaults import DraftSettings, get_setting, merge_settings
 from contracts.task.draft import COMPUTED_KEYS, Draft
+from contracts.task.probes import PROBES_FILE
 from tier_local.common.errors import InvalidInputError, as_invalid_input
 from tier_local.common.files import DEFAULT_CACHE, make_output_folder, mmap_chunks, read_user_text
 from tier_local.learning.data.mapping import SiteMapping, TomlSource
@@ -36,6 +37,7 @@ from tier_local.learning.models import model_cache as models
 from tier_local.learning.plugins.scripts import SCRIPT_TRAINER
 from tier_local.learning.plugins.store import Plugin, find_kind_plugin, find_plugin
 from tier_local.learning.tasks.check import CheckResult, check_data
+from tier_local.learning.tasks.probes import find_probes
 from tier_local.learning.training.saved_adapter import SavedAdapter, find_adapter_file
 from tier_local.privacy.accounting import calibrate, find_epsilon_violation
 
@@ -219,6 +221,7 @@ class Task:
             if digest not in (None, _hash_file(key, Path(name))):
                 raise InvalidInputError(f"{key}_digest: {name!r} is not the file that the author had")
         find_plugin(draft, self.model_cache)
+        probes = find_probes(draft.probes, self.model_cache) if draft.probes else None
         if not is_builtin_kind(draft.data.kind):
             # A plugin's process that has seen records could put them into the tensors or their names.
             self._kind = None
@@ -236,6 +239,8 @@ class Task:
             adapter = mmap_chunks(manifest.iter_chunks(tensors), folder)
             spec = self._complete_spec(manifest, sha256_digest(adapter))
         atomic_write(folder / ADAPTER_FILE, adapter)
+        if probes is not None:
+            atomic_write(folder / PROBES_FILE, probes.read_bytes())
         atomic_write(folder / TERMS_FILE, terms.encode())
         atomic_write(folder / SPEC_FILE, spec.canonical_bytes())
         return BuiltTask(spec, self._draft.to_terms(spec), folder)

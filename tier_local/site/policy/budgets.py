@@ -8,20 +8,19 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from contracts.job import JobKind
-from contracts.protocol.messages import MAX_PROPOSERS
 from contracts.protocol.settlement import ABORTS_UNTIL_PAUSE
 from contracts.task import TaskSpec
 from contracts.task.training import StepRange
 from tier_local.common.errors import PolicyRefusalError
 from tier_local.common.rules import Rule
 from tier_local.site.policy.egress import EgressEvent, EgressRow, TrainingEvent, select_events
-from tier_local.site.policy.schema import ROUND_USES, Policy
+from tier_local.site.policy.schema import Policy
 
 DAY_S = 86_400
 MAX_FREE_RETRIES = 3
 """Retries that a charge of steps or of privacy covers. Each takes time, which the server can measure."""
-_MIN_PROPOSALS_PER_JOB = 4
-"""An evaluation job has 16 candidates, and a voter may probe a proposal with four."""
+_VOTE_JOBS = 2
+"""The jobs of a voter in one round: the vote, and the check of the aggregate."""
 _REPLIES_OUTSIDE_ROUNDS = 7
 """A task's dry run and its statistics take two each, and its validation takes three."""
 _RESULT_USES: dict[str, JobKind] = {
@@ -90,7 +89,6 @@ def find_exceeded_daily_limit(
     *,
     trainings: int,
     votes: int,
-    proposers: int = MAX_PROPOSERS,
     records: int | None = None,
 ) -> DailyLimit | None:
     """Return the daily limit that slows a task the most, or None if all of the task fits into one day.
@@ -100,14 +98,13 @@ def find_exceeded_daily_limit(
         spec: The task.
         trainings: The number of rounds in which the hospital trains.
         votes: The number of rounds in which it votes.
-        proposers: The number of proposals in a round.
         records: The number of its training records. Default: enough for all of the task's `steps`.
     """
     training = spec.training
     # Every job starts with a precheck. A private result that is masked follows its masking key.
-    per_update, per_vote = (2 if spec.masks(use) and spec.privacy is not None else 1 for use in ROUND_USES)
+    per_update = 2 if spec.masks_updates and spec.privacy is not None else 1
     replies = _REPLIES_OUTSIDE_ROUNDS + trainings * (1 + training.max_inner_rounds * per_update)
-    replies += votes * _count_vote_jobs(proposers) * (1 + per_vote)
+    replies += 2 * votes * _VOTE_JOBS if spec.votes_on_patients else 0
     steps = training.steps
     if records is not None:
         steps = training.select_steps(round_down_count(records, policy.min_group_records), 1).total
@@ -122,14 +119,9 @@ def find_exceeded_daily_limit(
     return max(exceeded, key=lambda each: each.needed / each.limit, default=None)
 
 
-def _count_vote_jobs(proposers: int) -> int:
-    """Return the most jobs that a voter needs to probe a round's proposals and to attest their aggregate."""
-    return math.ceil(proposers / _MIN_PROPOSALS_PER_JOB) + 1
-
-
 def count_granted_results(spec: TaskSpec, rounds: int, use: JobKind) -> int:
     """Return how many updates, votes, statistics or validations a grant of this many rounds permits."""
-    per_attempt = {"train": spec.training.max_inner_rounds, "evaluate": _count_vote_jobs(MAX_PROPOSERS)}
+    per_attempt = {"train": spec.training.max_inner_rounds, "evaluate": _VOTE_JOBS}
     # Aborted rounds are repeated. Even a short task must last until the chain would pause it.
     repeats = max(rounds, ABORTS_UNTIL_PAUSE - 1)
     return (rounds + repeats) * per_attempt.get(use, 1)

@@ -54,6 +54,7 @@ PayloadKind = Literal[
     "average",
     "metrics",
     "loss_sums",
+    "probe_losses",
     "statistics",
     "validation",
     "masking_key",

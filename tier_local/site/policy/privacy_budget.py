@@ -60,7 +60,6 @@ class TaskBudget(Privacy):
     dataset: str
     max_epsilon: float
     steps_left: int
-    votes_left: int
 
 
 class HospitalBudget(Privacy):
@@ -235,7 +234,6 @@ def build_report(rows: Sequence[EgressRow], policy: Policy, *, needs_recovery: b
                 dataset=latest.dataset,
                 max_epsilon=latest.settings.epsilon,
                 steps_left=latest.settings.max_steps - usage.train,
-                votes_left=latest.settings.max_votes - usage.evaluate,
             )
         )
     limit = policy.privacy.max_total_epsilon

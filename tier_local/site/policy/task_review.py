@@ -93,12 +93,9 @@ def describe_task(spec: TaskSpec) -> list[str]:
         ),
         (
             "Sends",
-            f"to your network's server: {sent} of {values:,} numbers per round, "
-            "and for each vote the sum of your held-out losses"
-            + (
-                f" in up to {len(get_strata(data))} strata and a pool" if data.loss_weights == "equal" else ""
-            ),
+            f"to your network's server: {sent} of {values:,} numbers per round",
         ),
+        ("Votes", _describe_votes(spec)),
         (
             "Statistics",
             f"{'noisy' if spec.privacy else 'rounded'} counts by label and feature, for the hub, "
@@ -119,14 +116,24 @@ def describe_task(spec: TaskSpec) -> list[str]:
     return [sanitize_line(f"{label + ':':<13}{text}") for label, text in rows]
 
 
+def _describe_votes(spec: TaskSpec) -> str:
+    if spec.probes is not None:
+        return f"on {spec.probes.records:,} public probe records; none of your patients is used"
+    if not spec.has_scores:
+        return "none on your patients. The task has no probe records, so it survives no dishonest network"
+    text = "your network's server gets the sum of your held-out losses"
+    if spec.data.loss_weights == "equal":
+        text += f" in up to {len(get_strata(spec.data))} strata and a pool"
+    return text
+
+
 def _describe_privacy(privacy: DifferentialPrivacy, steps: int, updates: str) -> dict[str, str]:
     return {
         "Each round": f"{steps} DP-SGD steps, each on {privacy.sample_rate:.2%} of your {privacy.unit}s",
-        "Sends": f"to your network's server: {updates} numbers per round, and for each vote your summed "
-        "held-out losses; all with noise",
+        "Sends": f"to your network's server: {updates} numbers per round, with noise",
         "Statistics": "noisy counts by label and feature, for the hub, if you grant that use",
         "Privacy": f"ε = {privacy.epsilon:g} and δ = {privacy.delta:g} per {privacy.unit}, for up to "
-        f"{privacy.max_steps} steps, {privacy.max_votes} votes and {privacy.max_validations} validations; "
+        f"{privacy.max_steps} steps and {privacy.max_validations} validations; "
         "your site recomputes and enforces this",
     }
 

@@ -1,0 +1,74 @@
+"""A site's evaluation of adapters for a vote, on its held-out records or on the task's probe records."""
+
+from collections.abc import Mapping, Sequence
+
+from contracts.adapter.manifest import Tensors
+from contracts.digests import sha256_digest
+from contracts.task.data import get_strata
+from contracts.task.probes import ProbeMetric, Probes
+from contracts.validation.results import CohortResult
+from tier_local.common.errors import InvalidInputError
+from tier_local.learning.data.records import InvalidRecordError, RecordReader
+from tier_local.learning.training.error_boundary import ErrorBoundary
+from tier_local.learning.training.label_offsets import compute_offsets, with_offsets
+from tier_local.learning.training.scoring import StratumSums
+from tier_local.learning.training.task_model import AnyExample, ProgressCallback
+from tier_local.messages import FileReference
+from tier_local.site.model import SiteModel
+from tier_local.site.permit import Permit, TaskPermit
+from tier_local.site.records import SiteDataset
+from tier_local.site.validation import ScoredRecord, summarize_in_groups
+from tier_local.transfers import fetch_file
+
+
+def sum_losses(
+    permit: TaskPermit,
+    model: SiteModel,
+    adapters: Mapping[str, Tensors],
+    examples: Sequence[AnyExample],
+    progress: ProgressCallback,
+    is_pooled: Sequence[bool] | None = None,
+) -> dict[str, StratumSums]:
+    """Return each adapter's summed losses; see `Learner.evaluate`. The parent must come first."""
+    assert model.learner is not None
+    if not examples:
+        # Report empty sums instead of refusing, so that the network can vote with its other hospitals.
+        return dict.fromkeys(adapters, StratumSums.zeros(len(get_strata(permit.spec.data))))
+    # From the vote's own records. The training records' counts could be read from the losses, and would show
+    # the label of each patient who joins or withdraws.
+    boundary = ErrorBoundary()
+    adjusted = with_offsets(examples, compute_offsets(model.kind, examples, boundary=boundary))
+    permit.site.log_skipped(boundary.pop_causes())
+    return model.learner.evaluate(adapters, adjusted, progress, is_pooled)
+
+
+def load_probes(permit: Permit, model: SiteModel, probes: Probes, file: FileReference | None) -> SiteDataset:
+    """Download and tokenize a task's probe records.
+
+    Raises:
+        InvalidInputError: The request lacks them, or they are not the task's, or do not fit it.
+    """
+    if file is None:
+        raise InvalidInputError("the request lacks the task's probe records")
+    data = bytes(fetch_file(permit, file, probes.size_bytes, permit.site.work_folder))
+    if sha256_digest(data) != probes.digest:
+        raise InvalidInputError(f"the probe records do not have the digest {probes.digest}")
+    try:
+        records = list(map(RecordReader(permit.spec.data).record, data.splitlines()))
+    except InvalidRecordError as error:
+        raise InvalidInputError(f"a probe record does not fit the task: {error}") from None
+    return model.kind.encode(records, permit.check)
+
+
+def compute_probe_metric(
+    model: SiteModel, adapter: Tensors, probes: SiteDataset, progress: ProgressCallback
+) -> ProbeMetric | None:
+    """Return the metric that a validation would put first, or None if the records are too few for any."""
+    assert model.learner is not None
+    results = model.learner.score(adapter, probes.examples, progress, False)
+    cohort = [
+        ScoredRecord(number.to_bytes(4), record.stratum == 1, {}, scores)
+        for number, (record, scores) in enumerate(zip(probes.records, results, strict=True))
+    ]
+    metrics = CohortResult.compute(summarize_in_groups(model.kind, cohort, 1).test).metrics
+    return next((ProbeMetric(name=name, **dict(each)) for name, each in metrics.items()), None)
