@@ -1,9 +1,11 @@
 """One run of the demo: a deployed simulation on bundled data or the user's, and the export of its model."""
 
+import json
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+from collegium.common.cli.output import print_status
 from contracts.task.base_model import FolderSource
 from deploy.consortium.deployed.consortium import LocalDeployment
 from deploy.consortium.layout import RunLayout
@@ -15,6 +17,7 @@ from tier_local.learning.data.records import HELDOUT_FILE, TEST_FILE
 from tier_local.learning.models import model_cache
 from tier_local.learning.run import Run
 from tier_local.learning.tasks.check import write_lines
+from tier_local.learning.tasks.drafting import add_probes
 from tier_local.learning.tasks.task import Task
 from tier_local.site.policy.resources import within_free_memory
 
@@ -85,4 +88,8 @@ def write_bundled_data(profile: Profile, options: DemoOptions, layout: RunLayout
     hospitals = [file.parent for file in sorted(folder.glob(f"*/*/{HELDOUT_FILE}"))]
     for at, hospital in enumerate(hospitals):
         write_lines(hospital, {TEST_FILE: lines[at :: len(hospitals)]})
-    return task
+    if not profile.is_private:
+        return task
+    # The data is public, and a private task has no other use for its held-out records.
+    heldout = (line for each in hospitals for line in (each / HELDOUT_FILE).read_bytes().splitlines())
+    return add_probes(task, list(map(json.loads, heldout)), print_status)

@@ -31,7 +31,7 @@ pytestmark = pytest.mark.timeout(1_500)
 TIMES = 3
 MAX_MEMORY_MB, MAX_ROWS, MAX_GAS = 100, 2_000, 3_000_000
 """The hub's resource budget for the attacks, including the round that runs meanwhile."""
-# So wide a tolerance that the votes' noise never refuses a proposal.
+# So wide a tolerance that the noise of training never gets a proposal refused.
 PROFILE = replace(TINY.with_privacy(), networks=("north", "south")).with_terms(
     min_seats=2, tolerance_micronats=2_000_000, training_s=600, committing_s=600
 )
@@ -98,7 +98,7 @@ def test_only_sums_are_unmasked_and_the_epsilon_reaches_the_model_card(outcome: 
     hub = outcome.hub
     entries = [row.entry for row in read_rows(hub.layout.network("north") / "hospital-1/state")]
     sums = [each.use for each in entries if each.kind == "unmasking"]
-    assert (sums.count("train"), "evaluate" in sums) == (4, True), "two refits, and the vote"
+    assert sums == ["train"] * 4, "two refits; the vote is on probe records"
     spent = max(each.task_total.epsilon for each in entries if each.kind == "privacy")
     (model,) = hub.client.models()
     assert 7 < spent < 8

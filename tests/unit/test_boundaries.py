@@ -84,7 +84,7 @@ def test_code_outside_the_site_asks_the_spec_instead_of_branching_on_privacy() -
     found = [
         each for each in find_matches(PRIVACY_TEST, PACKAGES, (".py",)) if not each.startswith(PRIVACY_PATHS)
     ]
-    assert not found, "use a property of TaskSpec, such as has_noisy_losses, or Network.training_sites"
+    assert not found, "use a property of TaskSpec, such as has_scores, or Network.training_sites"
 
 
 def test_no_public_class_or_type_alias_is_defined_twice() -> None:

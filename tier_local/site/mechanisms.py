@@ -9,7 +9,6 @@ Shapes: S labels.
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING
 
 import numpy as np
 from numpy.typing import NDArray
@@ -36,9 +35,6 @@ from tier_local.site.results import FromRecords, SiteVote, Update
 from tier_local.site.scope import RequestScope
 from tier_local.site.statistics import BinNames, BinnedRecord, compute_private_statistics, compute_statistics
 from tier_local.site.validation import Cohort, summarize_in_groups, summarize_privately
-
-if TYPE_CHECKING:
-    pass
 
 
 @dataclass(frozen=True)

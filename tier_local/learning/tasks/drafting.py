@@ -285,7 +285,7 @@ def draft(
             config.warn_of_step_limits(parsed.to_spec().training, size, warn)
     _require_start_fits(task, folder)
     if probes is not None or public_sample:
-        task = _add_probes(task, data if probes is None else probes, warn)
+        task = add_probes(task, data if probes is None else probes, warn)
     task = _plan_transfers(task, folder, warn)
     task = _plan_validation(task, patients, len(sites), warn)
     _report(task, warn)
@@ -411,7 +411,8 @@ def _outline_adapter(task: Task, spec: TaskSpec, model_folder: Path | None) -> T
     return task.load_kind().create_initial_adapter(spec)
 
 
-def _add_probes(task: Task, data: DataSource, warn: Callable[[str], None]) -> Task:
+def add_probes(task: Task, data: DataSource, warn: Callable[[str], None]) -> Task:
+    """Return a copy of a task whose voters score on a sample of these public records."""
     # Public records need not name a patient or a site.
     header = Header((files := open_tables(data))[0])
     absent = {role: "" for role in ("patient", "site") if not header.find([task.columns.get(role, "")])}

@@ -194,7 +194,7 @@ def test_the_estimate_of_replies_covers_a_run(task: collegium.Task, training: di
     hospital = run.folder / "networks/network-1/hospital-1"
     sent = sum(each.depends_on_records for each in select_events(read_rows(hospital / "state"), EgressEvent))
     policy = read_policy(hospital / "policy/policy.json").model_copy(update={"max_replies_per_day": 1})
-    estimate = find_exceeded_daily_limit(policy, run.spec, trainings=1, votes=1, proposers=3)
+    estimate = find_exceeded_daily_limit(policy, run.spec, trainings=1, votes=1)
     assert estimate is not None
     # In process, there is no dry run, and nobody asks for statistics.
     assert estimate.needed - 4 == sent

@@ -41,7 +41,7 @@ ONE_TASK = 7.5
 
 @pytest.fixture(scope="module")
 def task(tmp_path_factory: pytest.TempPathFactory) -> DraftedTask:
-    """A task whose budget covers two rounds and three votes."""
+    """A task whose budget covers two rounds."""
     folder, rows = tmp_path_factory.mktemp("task"), make_table(100)
     return DraftedTask(
         folder,
@@ -49,7 +49,7 @@ def task(tmp_path_factory: pytest.TempPathFactory) -> DraftedTask:
         rows,
         ["--epsilon=8"],
         rounds=2,
-        privacy={"max_steps": 20, "max_votes": 3},
+        privacy={"max_steps": 20},
     )
 
 
@@ -81,7 +81,7 @@ def work_anew(site: Site, task: DraftedTask, kind: JobKind = "train") -> Rule | 
     return rule
 
 
-@pytest.mark.parametrize(("kind", "releases"), [("train", 2), ("evaluate", 3), ("statistics", 2)])
+@pytest.mark.parametrize(("kind", "releases"), [("train", 2), ("statistics", 2)])
 def test_a_hospital_stops_when_the_budget_is_spent(
     site: Site, task: DraftedTask, kind: JobKind, releases: int
 ) -> None:
@@ -113,7 +113,7 @@ def test_the_charge_comes_first_and_outlasts_a_failure(
     assert [work_anew(site, task) for _ in range(3)] == [None, None, Rule.PRIVACY_BUDGET]
 
 
-@pytest.mark.parametrize("kind", ["train", "evaluate", "statistics"])
+@pytest.mark.parametrize("kind", ["train", "statistics"])
 def test_the_charge_is_logged_before_a_record_is_parsed(
     site: Site, task: DraftedTask, kind: JobKind, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -126,10 +126,10 @@ def test_attempts_that_release_nothing_use_up_the_budget(
     site: Site, task: DraftedTask, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     attempts = []
-    monkeypatch.setattr(Learner, "evaluate_per_example", lambda *_, **__: attempts.append(1) or [][0])
-    rules = [decode_refusal_rule(site.request(task, "evaluate")) for _ in range(14)]
-    assert len(attempts) == task.spec.privacy.max_votes * (1 + MAX_FREE_RETRIES) == 12
-    assert rules == [None] * 12 + [Rule.PRIVACY_BUDGET] * 2
+    monkeypatch.setattr(Learner, "train", lambda *_, **__: attempts.append(1) or [][0])
+    rules = [decode_refusal_rule(site.request(task, "train")) for _ in range(10)]
+    assert len(attempts) == 2 * (1 + MAX_FREE_RETRIES) == 8
+    assert rules == [None] * 8 + [Rule.PRIVACY_BUDGET] * 2
 
 
 def test_a_few_replays_are_free_but_not_any_number(site: Site, task: DraftedTask) -> None:
@@ -327,7 +327,7 @@ def test_a_waiver_lifts_the_total_only_for_its_own_records(site: Site, task: Dra
 )
 def test_a_weaker_or_overstated_guarantee_is_refused(site: Site, task: DraftedTask, privacy: Any) -> None:
     weaker = approve_variant(site, task, privacy=privacy)
-    assert {work_anew(site, weaker, kind) for kind in ("train", "evaluate", "statistics")} == {Rule.PRIVACY}
+    assert {work_anew(site, weaker, kind) for kind in ("train", "statistics")} == {Rule.PRIVACY}
 
 
 @pytest.mark.usefixtures("forks")
@@ -348,15 +348,7 @@ def test_no_reply_shows_that_no_record_fits_the_task(site: Site, task: DraftedTa
         task,
         data=task.spec.data.model_dump() | {"labels": ["rare", "rarer"], "stratum_weights": "equal"},
     )
-    assert {work_anew(site, probe, kind) for kind in ("train", "evaluate", "statistics")} == {None}
-
-
-def test_votes_leave_out_patients_who_were_trained_on(site: Site, task: DraftedTask) -> None:
-    assert work_anew(site, task) is None
-    (site.home / "records/train.jsonl").replace(site.home / "records/heldout.jsonl")
-    with pytest.MonkeyPatch.context() as patch:
-        patch.delattr(Learner, "evaluate_per_example")
-        assert work_anew(site, task, "evaluate") is None
+    assert {work_anew(site, probe, kind) for kind in ("train", "statistics")} == {None}
 
 
 def test_statistics_count_patients_with_noise(site: Site, task: DraftedTask) -> None:
@@ -371,7 +363,7 @@ def test_statistics_count_patients_with_noise(site: Site, task: DraftedTask) -> 
 def test_a_restore_does_not_bring_spent_budget_back(
     site: Site, task: DraftedTask, has_old_state: bool
 ) -> None:
-    assert work_anew(site, task, "evaluate") is None
+    assert work_anew(site, task, "statistics") is None
     backup, old = back_up(site.home), site.home
     assert work_anew(site, task) is None
     site.home = restore(backup)

@@ -13,17 +13,15 @@ from contracts.aggregation import Contribution, aggregate
 from contracts.errors import InvalidTaskSpecError
 from deploy.consortium.poison import poison_adapter
 from tests.integration.tier_local.privacy.test_dp_sgd import sum_gradients
-from tests.support import kind_data, simulated_network
+from tests.support import kind_data
 from tests.support.exports import run_onnx
 from tests.support.kind_data import Rows
-from tests.support.local_policies import with_privacy
 from tests.support.task_specs import changed
 from tests.support.workers import ignore
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.kinds.module import ArrayExample
 from tier_local.learning.tasks.check import load_records
 from tier_local.learning.training.learner import Learner
-from tier_local.privacy import votes
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 TABLE, SURVIVAL = "tabular-classification", "tabular-survival"
@@ -137,19 +135,6 @@ def test_a_regression_cannot_be_calibrated() -> None:
     spec = collegium.draft(kind_data.make_stays(100), kind="tabular-regression").spec
     with pytest.raises(InvalidTaskSpecError, match=r"privacy\.calibrated"):
         changed(spec, privacy=spec.privacy.model_dump() | {"calibrated": True})
-
-
-def test_a_vote_prefers_the_true_risk_to_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(votes, "sample_gaussian", lambda size, _: np.zeros(size))
-    rows = [{"age": 40 + at, "label": "no" if at % 4 else "yes"} for at in range(40)]
-    network = simulated_network.SimulatedNetwork(tmp_path, [rows], with_privacy(simulated_network.TABLE))
-    parent = network.spec.manifest.decode(network.initial.read_bytes())
-    (bias,) = (name for name, each in parent.items() if each.shape == (2,))
-    for name, risk in {"true": 0.25, "none": 1e-5}.items():
-        tensors = {**parent, bias: np.log([1 - risk, risk], dtype=np.float32)}
-        (tmp_path / name).write_bytes(network.spec.manifest.encode(tensors))
-    losses = network.evaluate(true=tmp_path / "true", none=tmp_path / "none").losses_nats
-    assert losses["true"] < losses["none"]
 
 
 def test_a_poison_that_passes_beside_one_honest_update_cannot_reverse_it(task: collegium.Task) -> None:

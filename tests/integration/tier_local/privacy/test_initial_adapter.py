@@ -134,8 +134,7 @@ def test_another_start_is_refused_before_anything_is_opened_or_charged(
     ):
         assert approve(site, tmp_path, *options, exit_code=3) == "outside_initial_adapter"
     approve_task(site.hospital.settings.policy_file, spec.digest, build_grant("default", 5))
-    for kind in ("train", "evaluate"):
-        assert decode_refusal_rule(run_request(get_settings(site), spec, kind, data)) is Rule.WEIGHTS
+    assert decode_refusal_rule(run_request(get_settings(site), spec, "train", data)) is Rule.WEIGHTS
     entries = [row.entry for row in read_rows(site.hospital.settings.state_folder)]
     assert not any(
         isinstance(each, PrivacyEvent | TrainingEvent) or each.depends_on_records for each in entries
@@ -151,10 +150,10 @@ def test_rounding_needs_the_file_once_but_no_consent(table: DraftedTask, site: S
     approve(site, tmp_path, "--initial-adapter", tmp_path / "adapter.safetensors")
     assert site.hospital.read_policy().grants[spec.digest].outside_weights == ()
     # A site that joins late never gets the initial adapter.
-    assert decode_failure(run_request(get_settings(site), spec, "evaluate", table.initial)) is None
+    assert decode_failure(run_request(get_settings(site), spec, "train", table.initial)) is None
     restored = get_settings(site, state_folder=tmp_path / "restored")
-    assert decode_refusal_rule(run_request(restored, spec, "evaluate", table.initial)) is Rule.WEIGHTS
-    assert decode_failure(run_request(restored, spec, "evaluate", data)) is None
+    assert decode_refusal_rule(run_request(restored, spec, "train", table.initial)) is Rule.WEIGHTS
+    assert decode_failure(run_request(restored, spec, "train", data)) is None
 
 
 @pytest.mark.usefixtures("forked_kinds")

@@ -12,7 +12,6 @@ from tests.support.simulated_network import TABLE, SimulatedNetwork
 from tier_local.common.errors import InnerRoundError
 from tier_local.common.rules import Rule
 from tier_local.learning.training import dp_sgd, label_offsets
-from tier_local.site import mechanisms
 from tier_local.site.policy import consent
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
@@ -80,19 +79,3 @@ def test_later_rounds_and_a_recovered_ledger_keep_the_first_draw(
         ledger.copy_private_state(old)
     network.train(3)
     assert len(used) == 1
-
-
-def test_votes_use_the_offsets_of_training_and_draw_none(
-    network: SimulatedNetwork, used: set, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    losses, release = [], mechanisms.release_loss_sums
-    monkeypatch.setattr(
-        mechanisms,
-        "release_loss_sums",
-        lambda each, *rest: losses.append(each.mean()) or release(each, *rest),
-    )
-    network.evaluate()
-    network.train()
-    network.evaluate()
-    ((no, yes),) = used
-    assert losses == pytest.approx([np.log(2), np.logaddexp(no, yes) - no], abs=1e-5)

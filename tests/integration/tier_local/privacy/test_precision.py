@@ -42,8 +42,7 @@ def test_a_study_of_2000_patients_reports_an_auroc_and_prints_no_noisy_loss(tmp_
     assert (task.spec.data.test_share, warnings) == (0.3, [])
     approximate = approximate_vote_noise(privacy := task.spec.privacy).vote_noise_multiplier
     assert approximate == pytest.approx(privacy.vote_noise_multiplier, rel=0.02)
-    # A noisy vote must not refuse the only round.
-    run = collegium.simulate(task, make_study(2000), terms={"tolerance": 2}, out=tmp_path / "run")
+    run = collegium.simulate(task, make_study(2000), out=tmp_path / "run")
     assert run.validation.has_noise
     assert run.validation.overall.patients == pytest.approx(600, abs=90)
     assert "auroc" in run.validation.overall.metrics

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 import collegium
-from contracts.job import PARENT, JobKind
+from contracts.job import JobKind
 from contracts.task.base_model import FolderSource
 from deploy.demo import random_llama
 from tests.support.kind_data import make_table
@@ -28,7 +28,6 @@ from tier_local.learning.models import model_cache
 from tier_local.learning.tasks.check import check_data
 from tier_local.learning.training.error_boundary import ErrorBoundary
 from tier_local.learning.training.label_offsets import compute_offsets
-from tier_local.site import mechanisms
 from tier_local.site.cache import SiteCache
 from tier_local.site.policy.egress import read_rows
 from tier_local.site.workers.settings import WorkerSettings
@@ -67,6 +66,11 @@ def join(folder: Path, task: DraftedTask) -> Site:
     return site
 
 
+def select_jobs(task: DraftedTask, jobs: tuple[JobKind, ...] = JOBS) -> list[JobKind]:
+    """Return the jobs that read a hospital's records, which a private task's votes never do."""
+    return [each for each in jobs if each != "evaluate" or task.spec.votes_on_patients]
+
+
 def read_log(site: Site) -> str:
     return "\n".join(site.hospital.read_log())
 
@@ -96,7 +100,7 @@ def test_an_error_in_a_record_is_reported_only_locally(
 ) -> None:
     site = join(tmp_path, task)
     fail(monkeypatch, stage, error)
-    for kind in {"encoding": JOBS, "model": JOBS[:2], "bins": JOBS[2:]}[stage]:
+    for kind in select_jobs(task, {"encoding": JOBS, "model": JOBS[:2], "bins": JOBS[2:]}[stage]):
         before = read_log(site).count(error.__name__)
         decode_success(site.request(task, kind))
         assert read_log(site).count(error.__name__) > before
@@ -127,28 +131,15 @@ def test_a_label_that_cannot_be_counted_fails_no_job(
     expected = compute_offsets(kind, [each for each in examples if AGE not in each.inputs])
     fail(monkeypatch, "labels", TypeError)
     np.testing.assert_array_equal(compute_offsets(kind, examples, boundary=ErrorBoundary()), expected)
-    for job in JOBS:
+    for job in select_jobs(task):
         decode_success(site.request(task, job))
     # With noise, the kind counts no labels.
     assert read_log(site).count("TypeError") == (0 if task.spec.privacy else 2)
 
 
-def test_a_failing_patient_counts_as_zero_in_a_private_vote(
-    private_task: DraftedTask, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    site, voters, release = join(tmp_path, private_task), [], mechanisms.release_loss_sums
-    monkeypatch.setattr(
-        mechanisms, "release_loss_sums", lambda each, *rest: voters.append(len(each)) or release(each, *rest)
-    )
-    fail(monkeypatch, "model", TypeError)
-    decode_success(site.request(private_task, "evaluate"))
-    lines = (site.home / "records/heldout.jsonl").read_text().splitlines()
-    others = sum(float(json.loads(line)["fields"]["age"]) != AGE for line in lines)
-    assert voters == [others]
-    assert 0 < others < len(lines)
-
-
-@pytest.mark.parametrize("kind", JOBS[:2])
+@pytest.mark.parametrize(
+    ("task", "kind"), [("private", "train"), ("plain", "train"), ("plain", "evaluate")], indirect=["task"]
+)
 def test_a_model_that_always_fails_ends_the_job_and_costs_no_budget(
     task: DraftedTask, kind: JobKind, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -177,13 +168,12 @@ def test_a_private_job_succeeds_even_if_every_record_fails(
     site = Site(tmp_path / "hospital")
     site.join(private_task, rows=[row | {"age": AGE} for row in make_table(100)])
     fail(monkeypatch, "model", TypeError)
-    for kind in JOBS:
+    for kind in select_jobs(private_task):
         decode_success(site.request(private_task, kind))
 
 
-@pytest.mark.parametrize("kind", JOBS[:2])
 def test_a_refusal_between_passes_is_not_taken_for_a_records_error(
-    private_task: DraftedTask, kind: JobKind, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    private_task: DraftedTask, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     site, refusals = join(tmp_path, private_task), [PolicyRefusalError(Rule.PAUSED, "paused")]
 
@@ -192,7 +182,7 @@ def test_a_refusal_between_passes_is_not_taken_for_a_records_error(
             raise refusals.pop()
 
     monkeypatch.setattr("tier_local.site.model.ProgressReporter.__call__", refuse_once)
-    assert decode_refusal_rule(site.request(private_task, kind)) is Rule.PAUSED
+    assert decode_refusal_rule(site.request(private_task, "train")) is Rule.PAUSED
 
 
 def test_a_record_that_lacked_memory_is_encoded_again(private_task: DraftedTask, tmp_path: Path) -> None:
@@ -202,12 +192,9 @@ def test_a_record_that_lacked_memory_is_encoded_again(private_task: DraftedTask,
     )
     with pytest.MonkeyPatch.context() as patch:
         fail(patch, "encoding", MemoryError)
-        decode_success(
-            run_request(settings, private_task.spec, "evaluate", private_task.initial, cache=cache)
-        )
-    decode_success(run_request(settings, private_task.spec, "evaluate", private_task.initial, cache=cache))
-    ((records, encoded),) = cache.records.encoded.values()
-    assert len(encoded.examples) == len(records)
+        decode_success(run_request(settings, private_task.spec, "train", private_task.initial, cache=cache))
+    decode_success(run_request(settings, private_task.spec, "train", private_task.initial, cache=cache))
+    assert {len(each.examples) - len(records) for records, each in cache.records.encoded.values()} == {0}
 
 
 @pytest.mark.parametrize(
@@ -233,8 +220,7 @@ def test_a_hostile_chat_template_does_not_show_that_a_record_exists(tmp_path: Pa
         file.write_text("\n".join(map(json.dumps, rows)))
     parent = (tmp_path / "task/adapter.safetensors").read_bytes()
     assert decode_failure(run_request(site, spec, "train", parent)) is None
-    assert decode_success(run_request(site, spec, "evaluate", parent)).sums[PARENT]
-    assert (site.state_folder / "site.log").read_text().count("skipped 1 records") == 2
+    assert (site.state_folder / "site.log").read_text().count("skipped 1 records") == 1
 
 
 def test_sharded_workers_refuse_a_private_task() -> None:

@@ -26,7 +26,6 @@ from tier_local.common.errors import SiteRefusalError
 from tier_local.common.rules import Rule
 from tier_local.learning.data.records import HELDOUT_FILE, TRAINING_FILE
 from tier_local.learning.training import dp_sgd
-from tier_local.privacy import votes
 from tier_local.privacy.keys import Identity
 from tier_local.privacy.noise import sample_gaussian
 from tier_local.runners.commands import JobResult, run_job
@@ -38,7 +37,6 @@ from tier_local.site.secure_aggregation import PendingResult
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 PATIENTS, ROUNDS, TARGETS = 200, 5, 7
-"""The targets of the votes take 14 of a private task's 15."""
 NAMES = ("north", "east", "south")
 HIDDEN_LAYER = {"hidden_sizes": [32]}
 """The private default is linear. A hidden layer, as without noise, gives an attacker much more room."""
@@ -142,8 +140,7 @@ class Network:
 
 @pytest.fixture
 def no_noise(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (dp_sgd, votes):
-        monkeypatch.setattr(module, "sample_gaussian", lambda count, _std: np.zeros(count))
+    monkeypatch.setattr(dp_sgd, "sample_gaussian", lambda count, _std: np.zeros(count))
 
 
 def build_trap(attacker: Attacker, start: int) -> Tensors:
@@ -305,14 +302,7 @@ def test_a_masked_vote_gives_rows_away_only_after_a_waiver(tmp_path: Path) -> No
     assert attack_by_votes(network) >= TARGETS - 2
 
 
-def test_a_masked_vote_gives_nothing_away_in_a_private_task(tmp_path: Path) -> None:
-    (network := Network(tmp_path, 3, secure_aggregation=True)).approve()
-    assert attack_by_votes(network) == 0
-
-
 @pytest.mark.usefixtures("no_noise")
 def test_it_is_the_noise_that_stops_the_attacks_on_a_private_task(tmp_path: Path) -> None:
     (network := Network(tmp_path / "updates", 1, options=HIDDEN_LAYER)).approve()
     assert network.count_recovered(attack_as_server(network)) >= 20
-    (network := Network(tmp_path / "votes", 3, secure_aggregation=True)).approve()
-    assert attack_by_votes(network) >= TARGETS - 2

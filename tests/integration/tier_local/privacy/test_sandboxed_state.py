@@ -99,9 +99,9 @@ def test_opt_outs_cannot_be_undone(site: Site, task: DraftedTask, attack: str) -
     site.hospital.withdraw([], [], [], ["P0-1"], dry_run=False)
     assert run_in_sandbox(site, "mkdir old && cp records.sqlite old") == 0
     site.hospital.withdraw([], [], [], ["P0-2"], dry_run=False)
-    assert work_anew(site, task, "evaluate") is None
+    assert work_anew(site, task, "statistics") is None
     assert run_in_sandbox(site, f"{ATTACK_MARKS}\n{attack}") == 0
-    assert {work_anew(site, task, kind) for kind in ("train", "evaluate", "statistics")} == {Rule.CONSENT}
+    assert {work_anew(site, task, kind) for kind in ("train", "statistics")} == {Rule.CONSENT}
 
 
 def test_a_trigger_cannot_swallow_an_opt_out(site: Site) -> None:

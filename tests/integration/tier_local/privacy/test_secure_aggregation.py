@@ -177,17 +177,6 @@ def test_a_retry_skips_a_cohort_that_the_others_have_left(network: SimulatedNetw
     assert list(network.report.sites_left_out) == [VICTIM]
 
 
-def test_only_unmasked_votes_use_up_the_privacy_budget(tmp_path: Path) -> None:
-    network, rules = create(tmp_path, draft=with_privacy(TABLE, max_votes=2)), []
-    for sites in (4, 3, 3, 4, 4):
-        network.configure(SITES[:sites])
-        try:
-            network.evaluate()
-        except SiteRefusalError as refused:
-            rules.append(refused.rule)
-    assert rules == [Rule.SECURE_AGGREGATION, Rule.SECURE_AGGREGATION, Rule.PRIVACY_BUDGET]
-
-
 def test_a_stored_result_is_charged_even_if_it_equals_an_earlier_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -83,12 +83,10 @@ def make_poisoned_sim(
     sim = Sim(folder, nodes=networks, proposers=networks)
     hostile, late = next(iter(sim.nodes)), list(sim.nodes)[networks - num_late :]
 
-    def voting(
-        files: Any, spec: Any, parent: Any, entries: Any, voter: str, evaluate: Any, round_number: int
-    ) -> Vote:
+    def voting(files: Any, spec: Any, parent: Any, entries: Any, voter: str, evaluate: Any) -> Vote:
         if voter == hostile:
             return Vote((-SCORE_LIMIT_MICRONATS,) * len(entries), {})
-        return score_proposals(files, spec, parent, entries, voter, evaluate, round_number)
+        return score_proposals(files, spec, parent, entries, voter, evaluate)
 
     sim.nodes[hostile].inner.step = poison
     monkeypatch.setattr("tier_global.node.node.score_proposals", voting)

@@ -130,22 +130,6 @@ def test_a_result_with_shared_noise_is_proposed_again_after_an_abort(
     assert [job.round_number for job in first_proposer(sim).inner.received] == jobs
 
 
-def test_a_vote_scales_harm_by_the_position_in_the_schedule(
-    sim: Sim, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("tier_global.rounds.scoring.compute_harm_scale", lambda _, position: position)
-    early, late = sim.nodes[sim.voters[0]], sim.nodes[sim.proposers[2]]
-    propose_two(sim, level=-0.5)
-    send(sim, COMMIT, early)
-    sim.play_until(Phase.REJECTED)
-    sim.play_round(outcome=Phase.REJECTED)
-    sim.request()
-    propose_two(sim, level=-0.5)
-    send(sim, COMMIT.model_copy(update={"round": 3}), late)
-
-    assert late.stored_scores()[0] == 3 * early.stored_scores()[0] < 0
-
-
 def test_hospital_refusal_reports_only_the_rule_to_the_hub(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
     detail = "site hospital-1: policy rule hours: the policy permits no work at this time"
 

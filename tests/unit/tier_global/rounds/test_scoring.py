@@ -9,13 +9,11 @@ import pytest
 
 from contracts.aggregation.spec import WeightedMean
 from contracts.digests import sha256_digest
-from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE
+from contracts.protocol.messages import BROKEN_SCORE, SCORE_LIMIT_MICRONATS, UNAVAILABLE_SCORE
 from contracts.task import TaskSpec
 from contracts.task.adapter import FullFineTuning
-from contracts.task.base_model import NoSource
 from contracts.task.parent import read_parent
 from contracts.task.privacy import DifferentialPrivacy
-from contracts.task.training import Schedule
 from tests.support.global_sim import (
     INITIAL_ADAPTER,
     MANIFEST,
@@ -25,7 +23,6 @@ from tests.support.global_sim import (
     loss_nats,
     make_adapter,
 )
-from tests.support.task_specs import to_tabular
 from tier_global.rounds.files import RoundFiles
 from tier_global.rounds.scoring import (
     Candidate,
@@ -82,11 +79,8 @@ class FakeVoter:
         self._node = node
         self.jobs: list[list[str]] = []
 
-    def scores(
-        self, entries: Sequence[ProposalEntry], spec: TaskSpec = SPEC, round_number: int = 1
-    ) -> tuple[int, ...]:
-        vote = score_proposals(FILES[0], spec, PARENT, entries, self._node, self._evaluate, round_number)
-        return vote.scores_micronats
+    def scores(self, entries: Sequence[ProposalEntry], spec: TaskSpec = SPEC) -> tuple[int, ...]:
+        return score_proposals(FILES[0], spec, PARENT, entries, self._node, self._evaluate).scores_micronats
 
     def _evaluate(self, candidates: Sequence[Candidate]) -> dict[str, float]:
         loss = self._loss
@@ -116,85 +110,42 @@ def test_score_is_the_gain_of_a_fixed_step() -> None:
 @pytest.mark.parametrize(
     "others", [(0.9,), (0.5, 0.5), (100, -100), (1e30, 6e4), tuple(place / 32 for place in range(14))]
 )
-def test_no_proposal_changes_the_score_of_another(others: tuple[float, ...]) -> None:
-    levels = (0.1, 0.5, *others)
-    alone = [FakeVoter().scores(at_levels(level))[0] for level in levels]
-    assert list(FakeVoter().scores(at_levels(*levels))) == alone
+def test_no_minority_changes_the_score_of_another(others: tuple[float, ...]) -> None:
+    levels = (0.3, 0.4, 0.5)
+    assert FakeVoter().scores(at_levels(*levels, *others))[:3] == FakeVoter().scores(at_levels(*levels))
 
 
-@pytest.mark.parametrize(("privacy", "probes"), [(None, ["step-0", "mix-0"]), (PRIVACY, ["step-0"])])
-def test_a_voter_without_a_proposal_does_not_scale_up_noise(
-    privacy: DifferentialPrivacy | None, probes: list[str]
-) -> None:
-    voter = FakeVoter()
-    voter.scores(at_levels(0.5), SPEC.model_copy(update={"data": to_tabular(SPEC).data, "privacy": privacy}))
-    assert voter.jobs == [[*probes, "all"]]
+def test_an_update_far_longer_than_the_median_is_refused_without_evaluation() -> None:
+    voter, start = FakeVoter(), PARENT.adapter
+    files = [
+        MANIFEST.encode({**start, "layer.a": start["layer.a"] + np.float32(gain)})
+        for gain in (0, 0.1, 0.1, 0.39, 0.41, 0.1)
+    ]
+    scores = voter.scores([entry(NODES[at], sha256_digest(data), data) for at, data in enumerate(files)])
+    assert scores[3] > 0 > scores[4] == -SCORE_LIMIT_MICRONATS
+    assert "step-4" not in voter.jobs[0]
 
 
-@pytest.mark.parametrize(
-    ("round_number", "changes", "scale"),
-    [
-        (1, {}, 1),
-        (3, {}, 1),
-        (5, {}, 2.73),
-        (9, {}, 3.33),
-        (5, {"privacy": PRIVACY}, 1),
-        (5, {"data": SPEC.data}, 1),
-    ],
-)
-def test_harm_counts_more_as_the_learning_rate_decays(
-    round_number: int, changes: dict[str, object], scale: float
-) -> None:
-    training = SPEC.training.model_copy(update={"schedule": Schedule(shape="cosine", rounds=5)})
-    spec = to_tabular(SPEC).model_copy(update={"training": training, **changes})
-    start = adapter_level(INITIAL_ADAPTER)
-    entries = at_levels(start + 0.4, start - 0.2)
-    gain, harm = 400_000 * spec.data.tags.score_step, -200_000 * spec.data.tags.score_step
-    assert FakeVoter().scores(entries, spec, round_number) == pytest.approx((gain, scale * harm), rel=0.01)
-
-
-@pytest.mark.parametrize(
-    ("head", "privacy", "loss", "expected"),
-    [
-        (0, None, 0.9, 100_000),
-        (0, None, 1.04, 0),
-        (0, None, 1.06, -60_000),
-        (0, None, math.nan, -8_000_000),
-        (0, PRIVACY, 1.04, -40_000),
-        (1, None, 1.04, -40_000),
-    ],
-)
-def test_only_an_untrained_parent_gives_way_to_a_slightly_higher_loss(
-    head: float, privacy: DifferentialPrivacy | None, loss: float, expected: int
-) -> None:
-    digest = sha256_digest(initial := encode(0.1, head))
-    changes = {"adapter": FullFineTuning(method="full"), "initial_adapter_digest": digest}
-    spec = SPEC.model_copy(update=changes | {"privacy": privacy})
-    parent, aggregate = read_parent(spec, digest, initial), Candidate("accepted", "key")
-    assert score_aggregate(spec, parent, aggregate, {digest: 1, "key": loss}, 50_000, 1) == expected
-    assert score_aggregate(spec, parent, aggregate, {digest: 1, "key": 1.2}, 400_000, 1) == -200_000
-
-
-@pytest.mark.parametrize(("loss", "expected"), [(0.9, 100_000), (1.3, 0), (1.5, -500_000), (math.nan, -8e6)])
-def test_noise_within_the_tolerance_does_not_reject_a_private_model_from_scratch(
-    loss: float, expected: int
-) -> None:
-    base_model = SPEC.base_model.model_copy(update={"source": NoSource(kind="none")})
-    spec = SPEC.model_copy(update={"base_model": base_model, "privacy": PRIVACY})
-    losses = {PARENT.digest: 1, "key": loss}
-    assert score_aggregate(spec, PARENT, Candidate("accepted", "key"), losses, 400_000, 1) == expected
+def test_a_private_task_without_probes_evaluates_nothing_and_still_limits_length() -> None:
+    voter, spec = FakeVoter(), SPEC.model_copy(update={"privacy": PRIVACY})
+    assert voter.scores(at_levels(0.5, -0.5, 100, 1e9), spec) == (0, 0, -SCORE_LIMIT_MICRONATS, BROKEN_SCORE)
+    assert voter.jobs == []
+    assert score_aggregate(spec, PARENT, Candidate("accepted", "key"), {}, 1, 1) == 0
 
 
 @pytest.mark.parametrize(
     ("shape", "round_number", "loss", "expected"),
     [
+        ("warmup_stable_decay", 4, 0.9, 100_000),
         ("warmup_stable_decay", 4, 1.05, 0),
         ("warmup_stable_decay", 4, 1.2, -200_000),
+        ("warmup_stable_decay", 4, math.nan, -8_000_000),
         ("warmup_stable_decay", 5, 1.05, -50_000),
-        ("cosine", 4, 1.05, -50_000),
+        ("cosine", 1, 1.05, 0),
+        ("cosine", 2, 1.05, -50_000),
     ],
 )
-def test_a_rise_within_the_tolerance_passes_until_the_last_round_of_a_held_rate(
+def test_a_rise_within_the_tolerance_passes_until_the_learning_rate_falls(
     shape: str, round_number: int, loss: float, expected: int
 ) -> None:
     schedule = SPEC.training.schedule.model_copy(update={"shape": shape, "rounds": 5})
@@ -212,17 +163,6 @@ def test_the_largest_vote_is_one_job(node: str) -> None:
     voter = FakeVoter(node=node)
     voter.scores(at_levels(*range(16, 32)))
     assert list(map(len, voter.jobs)) == [16]
-
-
-@pytest.mark.parametrize(("networks", "adapters"), [(4, 8), (8, 16), (9, 10), (16, 16)])
-def test_a_private_vote_is_one_job_even_if_all_other_updates_are_long(networks: int, adapters: int) -> None:
-    voter, start = FakeVoter(node=NODES[0]), PARENT.adapter
-    gains = [0.001, *(at / 100 for at in range(2, networks)), -1]
-    files = [MANIFEST.encode({**start, "layer.a": start["layer.a"] + np.float32(gain)}) for gain in gains]
-    entries = [entry(NODES[at], sha256_digest(data), data) for at, data in enumerate(files)]
-    _, *honest, attacker = voter.scores(entries, SPEC.model_copy(update={"privacy": PRIVACY}))
-    assert list(map(len, voter.jobs)) == [adapters]
-    assert attacker < 0 < min(honest)
 
 
 def test_a_first_update_that_reverses_two_layers_scores_below_zero() -> None:
@@ -244,7 +184,7 @@ def test_a_first_update_that_reverses_two_layers_scores_below_zero() -> None:
             losses[each.digest] = 2 - float(model["layer.a"].mean() * model["layer.b"].mean())
         return losses
 
-    attacker, *honest = score_proposals(FILES[0], spec, parent, entries, "", evaluate, 1).scores_micronats
+    attacker, *honest = score_proposals(FILES[0], spec, parent, entries, "", evaluate).scores_micronats
     assert attacker < 0 < min(honest)
 
 
@@ -283,7 +223,7 @@ def test_weights_that_predict_as_the_parent_but_ruin_a_mean_score_below_zero(
         return {parent.digest: 1.0} | {key: abs(predict(data) - target) for key, data in models.items()}
 
     _, honest, attacker = score_proposals(
-        FILES[0], spec, parent, entries, NODES[0], evaluate, 1
+        FILES[0], spec, parent, entries, NODES[0], evaluate
     ).scores_micronats
     assert attacker < -250_000 < 0 < honest
 
@@ -309,7 +249,7 @@ def test_the_only_network_with_a_label_cannot_raise_it_by_shifting_all_logits() 
             if each.recipe
         }
 
-    vote = score_proposals(FILES[0], spec, parent, entries, NODES[0], evaluate, 1)
+    vote = score_proposals(FILES[0], spec, parent, entries, NODES[0], evaluate)
     _, honest, attacker = vote.scores_micronats
     assert attacker < -1_000_000 < 0 < honest
 
@@ -352,7 +292,7 @@ def test_a_large_parent_does_not_make_its_honest_children_broken() -> None:
     def evaluate(candidates: Sequence[Candidate]) -> dict[str, float]:
         return {each.digest: 1.0 for each in (parent, *candidates)}
 
-    assert score_proposals(FILES[0], SPEC, parent, children, "", evaluate, 1).scores_micronats == (0, 0)
+    assert score_proposals(FILES[0], SPEC, parent, children, "", evaluate).scores_micronats == (0, 0)
 
 
 def test_voter_that_cannot_evaluate_the_parent_marks_nothing_broken() -> None:

@@ -1,4 +1,4 @@
-"""Noise, accounting, private votes, masks and the statistics of attacks, against independent references."""
+"""Noise, accounting, masks and the statistics of attacks, against independent references."""
 
 import json
 import math
@@ -16,7 +16,7 @@ from contracts.task.privacy import DifferentialPrivacy
 from tests.support.local_policies import PRIVACY, make_private, make_spec
 from tier_local.common.errors import InvalidInputError, PolicyRefusalError
 from tier_local.learning.data.identifiers import count_identifiers, load_detector
-from tier_local.privacy import attacks, votes
+from tier_local.privacy import attacks
 from tier_local.privacy.accounting import Usage, calibrate, compose_tasks, compute_epsilon
 from tier_local.privacy.keys import Identity
 from tier_local.privacy.masking import MaskingSession, UnmaskedSum, dither
@@ -95,48 +95,6 @@ def test_a_combination_that_is_not_covered_is_invalid(changes: dict[str, Any]) -
     fields |= {name: fields[name] | each if name in fields else each for name, each in changes.items()}
     with pytest.raises(InvalidTaskSpecError, match="privacy"):
         TaskSpec.parse(json.dumps(fields).encode())
-
-
-@pytest.mark.parametrize("losses", [[8], [0, 8], [8, 0, 0, 0], [0, 8, *[0] * 15]])
-def test_the_worst_proposal_moves_a_vote_by_at_most_the_accounted_amount(
-    losses: list[int], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    others, size = np.ones((1000, len(losses))), len(losses) + 1
-
-    def release(losses_PA: np.ndarray, noise: np.ndarray) -> np.ndarray:
-        monkeypatch.setattr(votes, "sample_gaussian", lambda _, std: std * noise)
-        return np.hstack(votes.release_loss_sums(losses_PA, 8, SETTINGS))
-
-    exact = release(others, np.zeros(size))
-    change = release(np.vstack([others, losses]), np.zeros(size)) - exact
-    effects_of_noise = np.stack([release(others, 1e6 * each) - exact for each in np.eye(size)], axis=1) / 1e6
-    assert np.linalg.norm(np.linalg.solve(effects_of_noise, change)) < 1.0001 / SETTINGS.vote_noise_multiplier
-
-
-def test_a_ruinous_candidate_does_not_shrink_the_gain_of_another(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(votes, "sample_gaussian", lambda size, _: np.zeros(size))
-    _, sums_A = votes.release_loss_sums(np.array([[1.0, 0.9, 8.0]]), 8, SETTINGS)
-    assert sums_A == pytest.approx([1.0, 0.9, 1.0 + SETTINGS.vote_clip_nats])
-
-
-@pytest.mark.parametrize(
-    ("parent", "clip_nats"), [(0.03, 1), (0.06, 1), (0.12, 1), (0.06, 0.25), (0.07, 0.25)]
-)
-def test_the_true_risk_wins_a_clipped_vote(
-    parent: float, clip_nats: float, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(votes, "sample_gaussian", lambda size, _: np.zeros(size))
-    risks_A = np.array([parent, 0.06, *np.geomspace(0.0005, 0.999, 50)])
-    losses_PA = votes.limit_gains(-np.log([risks_A] * 6 + [1 - risks_A] * 94), clip_nats)
-    _, sums_A = votes.release_loss_sums(
-        losses_PA, 8, SETTINGS.model_copy(update={"vote_clip_nats": clip_nats})
-    )
-    assert sums_A[1] < sums_A[2:].min()
-
-
-def test_limiting_gains_changes_neither_harm_nor_small_steps() -> None:
-    losses_BA = np.array([[0, 0.01, 8], [0.06, 0.03, 8], [2.8, 1.9, 8], [8, 7, 8]])
-    np.testing.assert_array_equal(votes.limit_gains(losses_BA, 1), losses_BA)
 
 
 def test_masks_cancel_only_in_the_whole_sum() -> None:

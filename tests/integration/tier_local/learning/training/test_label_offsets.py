@@ -15,7 +15,7 @@ from deploy.demo import random_llama
 from tests.support import kind_data
 from tests.support.exports import run_onnx
 from tests.support.kind_data import Rows, write_rows
-from tests.support.local_policies import PRIVACY_LIMITS, make_private, with_privacy
+from tests.support.local_policies import make_private
 from tests.support.simulated_network import TABLE, SimulatedNetwork
 from tests.support.task_specs import task_spec
 from tests.support.workers import assert_close, ignore
@@ -32,7 +32,6 @@ from tier_local.learning.tasks.check import load_records
 from tier_local.learning.training import dp_sgd
 from tier_local.learning.training.label_offsets import MASKED, compute_offsets, with_offsets
 from tier_local.learning.training.learner import Learner
-from tier_local.site import mechanisms
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 THREE = {"labels": ["no", "yes", "absent"], "stratum_weights": "equal"}
@@ -195,16 +194,3 @@ def test_one_patient_moves_a_private_step_by_at_most_the_clip_norm(monkeypatch: 
         site = Site(make_private(plain.spec, sample_rate=1), records)
         site.train(patients=[[index] for index in range(len(records))])
     assert 0 < (sums[0] - sums[1]).norm() <= 1.001 * plain.spec.training.max_grad_norm
-
-
-def test_one_patient_changes_no_other_loss_of_a_private_vote(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    losses, release, rows = [], mechanisms.release_loss_sums, make_rows(40, 1)
-    monkeypatch.setattr(
-        mechanisms, "release_loss_sums", lambda each, *rest: losses.extend(each[:, 0]) or release(each, *rest)
-    )
-    network = SimulatedNetwork(tmp_path, [rows, rows[1:]], with_privacy(TABLE))
-    network.permit(privacy=PRIVACY_LIMITS)
-    network.evaluate()
-    assert losses == pytest.approx([np.log(2)] * 81)

@@ -1,0 +1,73 @@
+"""A private task votes on public probe records, at no cost to patients, or says that it cannot vote."""
+
+from pathlib import Path
+
+import pytest
+
+import collegium
+from collegium.task_folder import BuiltTask
+from contracts.errors import InvalidTaskSpecError
+from contracts.protocol.phase import Phase
+from contracts.protocol.settlement import Standing
+from contracts.task.draft import NO_SCORES_NOTICE
+from contracts.task.probes import PROBES_FILE
+from tests.integration.tier_local.privacy.test_precision import TABLE, make_study
+from tests.support.kind_data import make_table
+from tests.support.kind_tasks import DraftedTask, Site
+from tests.support.replies import decode_failure
+from tier_local.common.errors import InvalidInputError
+from tier_local.site.policy.egress import EgressEvent, PrivacyEvent, read_rows
+
+pytestmark = pytest.mark.usefixtures("no_memory_limit")
+ROWS = make_study(3400)
+PATIENTS = ROWS[:3000]
+PUBLIC = [{"age": row["age"] + at / 1000, "label": row["label"]} for at, row in enumerate(ROWS[3000:])]
+
+
+def draft(folder: Path, warnings: list[str], **options: object) -> collegium.Task:
+    options |= {"site_column": "hospital", "model_cache": folder / "models", "warn": warnings.append}
+    return collegium.draft(PATIENTS, kind=TABLE, **options).update(rounds=2)
+
+
+def test_probes_stop_poison_and_give_a_metric_without_reading_a_patient(tmp_path: Path) -> None:
+    task = draft(tmp_path, warnings := [], probes=PUBLIC)
+    assert task.spec.probes.records == len(PUBLIC)
+    assert NO_SCORES_NOTICE not in "".join(warnings) + task.to_toml()
+
+    run = collegium.simulate(task, PATIENTS, out=tmp_path / "run", validate=False, malicious=["a"])
+
+    first = run.rounds[0]
+    assert (first.phase, first.standings["a"]) == (Phase.FINAL, Standing.REFUSED)
+    assert first.probe_metric.name == "auroc"
+    assert 0.5 < first.probe_metric.low < first.probe_metric.value < first.probe_metric.high
+    entries = [row.entry for log in tmp_path.rglob("egress.jsonl") for row in read_rows(log.parent)]
+    assert {each.use for each in entries if isinstance(each, PrivacyEvent)} <= {"train", "statistics"}
+    votes = [each for each in entries if isinstance(each, EgressEvent) and each.use == "evaluate"]
+    assert votes
+    assert not any(each.depends_on_records for each in votes)
+
+
+def test_a_sample_supplies_probes_only_if_its_author_says_that_it_is_public(tmp_path: Path) -> None:
+    task = draft(tmp_path, warnings := [])
+    assert task.spec.probes is None
+    assert NO_SCORES_NOTICE in "".join(warnings)
+    assert NO_SCORES_NOTICE in task.to_toml()
+    built = draft(tmp_path, [], public_sample=True).build(tmp_path / "task")
+    assert b"patient" not in built.probes_file.read_bytes()
+
+
+def test_other_probes_than_the_specs_are_refused(tmp_path: Path) -> None:
+    folder = draft(tmp_path, [], probes=PUBLIC).build(tmp_path / "task").folder
+    (folder / PROBES_FILE).write_bytes((folder / PROBES_FILE).read_bytes()[:-1])
+    with pytest.raises(InvalidTaskSpecError):
+        BuiltTask.load(folder)
+    with pytest.raises(InvalidInputError):
+        draft(tmp_path, [], probes=PUBLIC[:99])
+
+
+def test_a_hospital_never_evaluates_a_private_task_on_its_patients(tmp_path: Path) -> None:
+    task, site = DraftedTask(tmp_path, TABLE, make_table(100), ["--epsilon=8"]), Site(tmp_path / "hospital")
+    site.join(task)
+    assert decode_failure(site.request(task, "evaluate")) is not None
+    assert not any(row.entry.depends_on_records for row in read_rows(site.home / "state")[-1:])
+    assert site.hospital.read_privacy_budget().total is None
