@@ -131,6 +131,7 @@ nav:
       - explanation/labels.md
       - explanation/drafts.md
       - explanation/weights.md
+      - explanation/evidence-of-work.md
       - explanation/communication.md
       - security.md
       - explanation/privacy.md

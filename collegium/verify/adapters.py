@@ -4,6 +4,7 @@ Artifacts that the cache has already verified are read again only if a new aggre
 memory-mapped, not copied.
 """
 
+from collections import deque
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -13,11 +14,19 @@ from collegium.verify.comparison import Comparison, MismatchError, build_mismatc
 from collegium.verify.verdict import MISSING, Suspect, format_fact
 from contracts.adapter.manifest import Buffer, Tensors
 from contracts.aggregation import Contribution
+from contracts.api.tasks import WorkEvidence
 from contracts.digests import sha256_digest
 from contracts.errors import InvalidAdapterError, InvalidTaskSpecError, NonFiniteError
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.parent import Parent, next_parent, read_parent
 from contracts.task.proposal import decode_proposal, get_proposal_format, weigh_proposals
+from contracts.work_evidence import (
+    WINDOW_ROUNDS,
+    RoundSketch,
+    compute_agreements,
+    sketch_round,
+    summarize_evidence,
+)
 
 _MAX_REPORT_BYTES = 16 << 20
 _SPARE_BYTES = 1 << 30
@@ -75,6 +84,9 @@ class ArtifactChecks:
         self._compare = compare
         self._cache = cache or Cache()
         self._spec_digest = spec_digest
+        self._sketches: deque[RoundSketch] = deque(maxlen=WINDOW_ROUNDS)
+        # The evidence of new work needs the files that a cache saves reading.
+        self._agreements: list[dict[str, float]] | None = [] if self._cache.is_empty else None
         artifact = _Artifact("the task spec", spec_digest)
         data = self._read_required(artifact, MAX_SPEC_BYTES)
         try:
@@ -86,6 +98,11 @@ class ArtifactChecks:
         self._proposal_bytes = get_proposal_format(self.spec).file_bytes
         self._round = 0
         self._proposals: dict[str, _Proposal] = {}
+
+    @property
+    def work_evidence(self) -> WorkEvidence | None:
+        """The evidence of new work in the rounds so far; None without any, or if the cache was not empty."""
+        return summarize_evidence(self._agreements) if self._agreements else None
 
     def check_initial_adapter(self, digest: str) -> None:
         """Check that the on-chain initial adapter is the spec's, and check its file's digest and tensors.
@@ -113,6 +130,20 @@ class ArtifactChecks:
         if not self._cache.get(inputs := ("adapter", self._spec_digest, digest)):
             self._load_proposal(self._load_parent(parent_digest, round_number), digest, round_number, node)
             self._cache.put(inputs, digest)
+
+    def compare_updates(
+        self, round_number: int, parent_digest: str, accepted: Sequence[AcceptedAdapter]
+    ) -> None:
+        """Add a round to ``work_evidence``, from the files that ``check_accepted`` has just loaded."""
+        if self._agreements is not None and accepted:
+            parent = self._load_parent(parent_digest, round_number)
+            files = {
+                node: self._load_proposal(parent, digest, round_number, node) for node, digest in accepted
+            }
+            self._sketches.append(
+                sketch_round(parent.adapter, ((node, files[node].tensors) for node in files))
+            )
+            self._agreements.append(compute_agreements(list(self._sketches)))
 
     def check_unaccepted(self, round_number: int, node: str, digest: str, *, has_expired: bool) -> None:
         """Check the digest of a proposal that was not accepted, if its file is stored.

@@ -29,6 +29,11 @@ class Cache:
         # A partial entry that a killed process left behind does not match the pattern.
         self._entries: dict[str, str] = dict(_ENTRY.findall(text))
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether nothing is cached, so that a verification reads every artifact."""
+        return not self._entries
+
     def get(self, inputs: Sequence[object]) -> str | None:
         """Return the digest that an earlier verification computed from ``inputs``, or None if not cached."""
         return self._entries.get(_key(inputs))

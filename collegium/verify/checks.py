@@ -147,6 +147,7 @@ def verify_facts(
         facts_unchecked=len(compare.notes),
         rounds=replay.rounds,
         unconfirmed_rounds=replay.unconfirmed_rounds,
+        work_evidence=None if wrong else replay.work_evidence,
         checkpoints=task.checkpoints,
         discarded_rounds=task.discarded_rounds,
         facts=tuple(compare.facts),

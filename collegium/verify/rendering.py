@@ -9,9 +9,11 @@ from rich.table import Table
 
 from collegium.common.cli.output import print_json
 from collegium.verify.verdict import Verdict
+from contracts.api.tasks import WorkEvidence
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import UNITS_PER_POINT, Fault
 from contracts.sanitize import sanitize_line
+from contracts.work_evidence import MIN_NETWORKS
 
 
 def print_verdict(verdict: Verdict, as_json: bool) -> None:
@@ -88,6 +90,8 @@ def _print_result(verdict: Verdict, console: Console) -> None:
         _print_line(console, "the model after each final round, by its file's SHA-256:")
     for number, digest in models.items():
         _print_line(console, f"{number:>5}  {digest.removeprefix('0x')}")
+    if verdict.work_evidence:
+        _print_work_evidence(verdict.work_evidence, console)
     for note in verdict.notes:
         _print_line(console, f"not checked: {note}", "yellow")
     _print_line(console, f"signed: {verdict.actions} governance actions, {verdict.signatures} messages")
@@ -108,6 +112,18 @@ def _print_result(verdict: Verdict, console: Console) -> None:
     else:
         _print_line(console, f"WRONG: {verdict.wrong.message}", "bold red")
         _print_line(console, f"suspect {verdict.wrong.suspect.advice}")
+
+
+def _print_work_evidence(evidence: WorkEvidence, console: Console) -> None:
+    if not evidence.compared_rounds:
+        _print_line(console, f"evidence of new work: none, no round has {MIN_NETWORKS} accepted proposals")
+    elif not evidence.scores:
+        _print_line(console, "evidence of new work: none, the rounds are converged or noisy")
+    else:
+        _print_line(console, "evidence of new work, from 0 to 1:")
+    for node, score in evidence.scores.items():
+        flag = "  flagged: idle or unusual" if node in evidence.flagged else ""
+        _print_line(console, f"{score:>5.2f}  {node}{flag}", "yellow" if flag else "default")
 
 
 def print_no_verdict(reason: str, as_json: bool, code: str) -> None:

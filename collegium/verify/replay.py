@@ -19,6 +19,7 @@ from collegium.verify.signers import PinnedSigners
 from collegium.verify.task import TaskChecks
 from collegium.verify.treasury import Booking, TreasuryChecks
 from collegium.verify.verdict import Suspect
+from contracts.api.tasks import WorkEvidence
 from contracts.protocol import governance_actions
 from contracts.protocol.events import (
     ActionExecuted,
@@ -68,6 +69,7 @@ class Replay:
         self._tasks_created = 0
         self._task: TaskChecks | None = None
         self._treasury: TreasuryChecks | None = None
+        self._artifacts: ArtifactChecks | None = None
 
     @property
     def rounds(self) -> tuple[RoundView, ...]:
@@ -81,6 +83,11 @@ class Replay:
         In these rounds, too many voters' signatures on the result (attestations) are missing or unverified.
         """
         return tuple(self._task.unconfirmed_rounds) if self._task else ()
+
+    @property
+    def work_evidence(self) -> WorkEvidence | None:
+        """The evidence of new work in the rounds verified so far."""
+        return self._artifacts.work_evidence if self._artifacts else None
 
     def run(self) -> None:
         """Recompute a task from its on-chain events, and compare the result with the contracts' state.
@@ -179,6 +186,7 @@ class Replay:
                 raise
             # Nodes are not blamed for a task that none of them provably approved.
             raise MismatchError(found.wrong.model_copy(update={"suspect": Suspect.ENDPOINT})) from found
+        self._artifacts = artifacts
         return artifacts
 
     def _request(self, event: RoundRequested) -> None:

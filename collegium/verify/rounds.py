@@ -313,6 +313,9 @@ class RoundChecks:
         self.view = replace(view, proposals=tuple(map(ProposalView, nodes, digests, standings, effects)))
         with self._excuse_if_discarded():
             self._check_accepted()
+            # The endpoint's word on how the round ends is compared later.
+            if (shown := self._facts.rounds[self._number]).phase.closed and not shown.is_voided:
+                self._artifacts.compare_updates(self._number, view.parent_digest, self._accepted())
         phase = settlement.phase_after_tally(tallies, len(view.proposers), len(view.seats))
         if phase.closed:
             self._settle(phase)

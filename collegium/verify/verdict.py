@@ -4,6 +4,7 @@ from enum import StrEnum
 
 from pydantic import BaseModel, ConfigDict
 
+from contracts.api.tasks import WorkEvidence
 from contracts.digests import Digest
 from contracts.protocol.views import RoundView
 
@@ -132,6 +133,8 @@ class Verdict(_Part):
     """The rounds whose model the council has voided. Such a model may be wrong."""
     unconfirmed_rounds: tuple[int, ...] = ()
     """The rounds that may have ended with another model if all queried endpoints hide attestations."""
+    work_evidence: WorkEvidence | None = None
+    """The evidence of new work, if a round has closed and nothing is wrong. It never affects ``ok``."""
     checkpoints: tuple[Checkpoint, ...] = ()
     """The model after each closed round as the chain reports it, whether verified or not."""
     facts: tuple[str, ...] = ()

@@ -20,6 +20,19 @@ class TreasuryResponse(ResponseModel):
     claimed: dict[int, Amount]
 
 
+class WorkEvidence(ResponseModel):
+    """The evidence that each network's accepted proposals hold new work. It changes nobody's pay.
+
+    `scores` go from 0 to 1, by node. A node has none while its rounds hold no evidence, as when they are
+    converged or noisy. `compared_rounds` counts the rounds that had enough proposals to compare. `flagged`
+    are the nodes that show no new work. An honest but unusual network can look the same.
+    """
+
+    compared_rounds: int
+    scores: dict[str, float]
+    flagged: tuple[str, ...]
+
+
 class TaskResponse(ResponseModel):
     """A task. `points` holds each group's balance. `treasury` is null for tasks without money.
 
@@ -30,6 +43,8 @@ class TaskResponse(ResponseModel):
     the council voids it, the hub runs no round of the task, and `parent_digest` must not be used.
 
     `is_stopped_early` is true if the task has finished because its rounds no longer improved the model.
+
+    `work_evidence` follows the closed rounds with a delay, and is null until the hub has read the first one.
     """
 
     final: bool
@@ -52,6 +67,7 @@ class TaskResponse(ResponseModel):
     approved: tuple[str, ...]
     points: dict[int, int]
     treasury: TreasuryResponse | None
+    work_evidence: WorkEvidence | None = None
 
 
 class ImprovementResponse(ResponseModel):

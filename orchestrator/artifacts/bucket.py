@@ -30,6 +30,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from collegium.common.http.ca_bundle import CaBundleError, ca_bundle_path
 from collegium.common.http.proxies import build_no_proxy_env
 from collegium.common.web.errors import NotFoundError, UnavailableError
+from contracts.buffers import map_file
 from orchestrator.artifacts import receiving
 from orchestrator.artifacts.ports import ArtifactStore, StoreUsage, UploadProgress, UploadRange
 from orchestrator.artifacts.receiving import Space
@@ -137,6 +138,12 @@ class BucketArtifactStore(ArtifactStore):
         # A HEAD response cannot distinguish a missing bucket from a missing key.
         self._call("list_objects_v2", MaxKeys=1)
         raise NotFoundError(f"artifact {digest[:80]} is not stored")
+
+    def map(self, digest: str) -> memoryview:
+        """Download an artifact to a temporary file and map it, or raise `NotFoundError`."""
+        with self._open_temporary_file(self.size_bytes(digest)) as file:
+            receiving.write_chunks(file, self.chunks(digest), self._space)
+            return map_file(file)
 
     def usage(self) -> StoreUsage:
         """Return the number and total size of complete artifacts."""

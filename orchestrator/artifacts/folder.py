@@ -14,6 +14,7 @@ from pathlib import Path
 
 from collegium.common.system.files import locked_folder, sync_folder, try_lock
 from collegium.common.web.errors import ConflictError, NotFoundError
+from contracts.buffers import map_file
 from orchestrator.artifacts import receiving
 from orchestrator.artifacts.ports import ArtifactStore, StoreUsage, UploadProgress, UploadRange
 from orchestrator.artifacts.receiving import Space, file_sizes, translate_disk_errors
@@ -77,6 +78,12 @@ class FolderArtifactStore(ArtifactStore):
         with suppress(FileNotFoundError, DigestMismatchError):
             return self._path(digest).stat().st_size
         raise NotFoundError(f"artifact {digest[:80]} is not stored")
+
+    def map(self, digest: str) -> memoryview:
+        """Return a read-only memory map of an artifact, or raise `NotFoundError`."""
+        with suppress(FileNotFoundError), self._path(digest).open("rb") as file:
+            return map_file(file)
+        raise NotFoundError(f"artifact {digest} is not stored")
 
     def usage(self) -> StoreUsage:
         """Return the number and total size of complete artifacts."""

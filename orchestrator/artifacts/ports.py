@@ -125,6 +125,10 @@ class ArtifactStore(ABC):
         return b"".join(self.chunks(digest))
 
     @abstractmethod
+    def map(self, digest: str) -> memoryview:
+        """Return a read-only memory map of an artifact, or raise `NotFoundError`."""
+
+    @abstractmethod
     def usage(self) -> StoreUsage:
         """Return the number and total size of complete artifacts."""
 

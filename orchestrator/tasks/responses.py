@@ -3,6 +3,8 @@
 from collections.abc import Sequence
 from itertools import accumulate
 
+from sqlalchemy import select
+
 from contracts.api.tasks import ImprovementResponse, TaskResponse
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
@@ -10,12 +12,17 @@ from orchestrator.chain.projection.state import TaskState
 from orchestrator.database import UnitOfWork
 from orchestrator.rounds.aggregates import AggregateRepository
 from orchestrator.tasks.queries import SpecRepository
+from orchestrator.tasks.tables import WorkEvidenceRecord
 
 
 def build_task_responses(unit: UnitOfWork, tasks: Sequence[TaskState]) -> list[TaskResponse]:
     """Build the API response that describes each task, with a constant number of database queries."""
     digests = {task.terms.spec_digest for task in tasks}
     metadata, names = unit[SpecRepository].load_metadata(digests), unit[NameRepository].get_names(digests)
+    summaries = select(WorkEvidenceRecord.task, WorkEvidenceRecord.summary).where(
+        WorkEvidenceRecord.task.in_([task.task for task in tasks])
+    )
+    evidence = {row.task: row.summary for row in unit.execute(summaries)}
     return [
         TaskResponse.from_source(
             task,
@@ -28,6 +35,7 @@ def build_task_responses(unit: UnitOfWork, tasks: Sequence[TaskState]) -> list[T
             spec_digest=task.terms.spec_digest,
             open_round=task.rounds_requested if task.has_open_round else None,
             treasury=task.treasury if task.terms.has_money else None,
+            work_evidence=evidence.get(task.task),
         )
         for task in tasks
     ]

@@ -1,4 +1,4 @@
-"""Database tables for task spec metadata, the networks' statistics and reports, and tasks' waits."""
+"""Database tables for task spec metadata, the networks' statistics and reports, waits and work evidence."""
 
 from typing import Any
 
@@ -50,6 +50,18 @@ class TaskReport(DataclassTable):
     decided_unix_s: Mapped[int]
     """When the hub first received the network's current decision."""
     report: Mapped[dict[str, Any]] = mapped_column(JSON)
+
+
+class WorkEvidenceRecord(DataclassTable):
+    """A task's `WorkEvidence`. It derives from the chain and the artifacts, so a change is not audited."""
+
+    __tablename__ = "work_evidence"
+    is_state = False
+
+    task: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
+    agreements: Mapped[list[tuple[str, dict[str, float]]]] = mapped_column(JSON)
+    """For each round in order: a hash of the files that it was computed from, and the values by node."""
+    summary: Mapped[dict[str, Any]] = mapped_column(JSON)
 
 
 class WaitRecord(DataclassTable):

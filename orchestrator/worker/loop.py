@@ -45,6 +45,7 @@ from orchestrator.worker.notifications import HubNotifications
 from orchestrator.worker.reconciler.service import Reconciler
 from orchestrator.worker.retention import RetentionService
 from orchestrator.worker.waits import WaitTracker
+from orchestrator.worker.work_evidence import WorkEvidenceTracker
 
 logger = logging.getLogger(__name__)
 
@@ -77,6 +78,7 @@ class Worker:
         waits: Stores what each task waits for.
         absentees: Lets rounds go on without the networks that cannot work.
         notifications: Tells people about pending decisions and stuck tasks.
+        work_evidence: Computes the evidence that proposals hold new work.
         idle: Skips iterations while nothing happens.
     """
 
@@ -96,6 +98,7 @@ class Worker:
     waits: WaitTracker | None = None
     absentees: AbsenteeTracker | None = None
     notifications: HubNotifications | None = None
+    work_evidence: WorkEvidenceTracker | None = None
     idle: IdleSchedule | None = None
     _check_again_s: float = 0.0
     _decide_again_s: float = 0.0
@@ -133,6 +136,8 @@ class Worker:
             self.coordinators.close()
         if self.notifications is not None:
             self.notifications.close()
+        if self.work_evidence is not None:
+            self.work_evidence.close()
         if self.lease is not None:
             with suppress(DatabaseUnavailableError):  # the lease expires on its own
                 self.lease.release()
@@ -195,6 +200,8 @@ class Worker:
             self.waits.run_once(self.reconciler.seats)
         if self.notifications is not None:
             self.notifications.run_once()
+        if self.work_evidence is not None:
+            self.work_evidence.run_once()
 
     def _decide(self) -> bool:
         announce_forged_rounds(self.outbox.database, self.outbox.clock)
@@ -270,6 +277,7 @@ def build_worker(settings: Settings, flower: FlowerRuns | None = None) -> Worker
         notifications=HubNotifications(
             settings.notify, database, clock, settings.effective_url, stuck_after_s
         ),
+        work_evidence=WorkEvidenceTracker(database, artifacts, clock),
         # Only an iteration renews the lease.
         idle=IdleSchedule(database, reader.head, min(_IDLE_POLLS * settings.poll_s, settings.lease_s / 3)),
     )

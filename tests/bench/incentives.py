@@ -16,6 +16,7 @@ from contracts.protocol import settlement
 from contracts.protocol.phase import Phase
 from contracts.protocol.terms import DEFAULT_TERMS
 from contracts.task.tags import get_tags
+from tests.bench import _work_evidence
 from tests.bench._rows import Row
 from tests.bench._size import TINY
 from tests.support.protocol_examples import address, terms_with
@@ -157,9 +158,13 @@ def _settle(
     return parent + step, settlement.is_stagnant(attested, len(attested), TERMS.min_improvement_micronats)
 
 
+PARTS = {"evidence": _work_evidence.run}
+
+
 def run() -> Iterator[Row]:
     """Yield the rows of ``incentives``."""
-    return measure(SIZES, SEEDS)
+    yield from measure(SIZES, SEEDS)
+    yield from _work_evidence.run()
 
 
 def measure(sizes: Sequence[int], seeds: Sequence[int]) -> Iterator[Row]:

@@ -158,7 +158,8 @@ spec:
         - {name: worker-1, emptyDir: {medium: Memory, sizeLimit: 16Mi}}
         - {name: worker-2, emptyDir: {medium: Memory, sizeLimit: 16Mi}}
         - {name: coordinator, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
-        - {name: worker-artifacts, emptyDir: {sizeLimit: 2Gi}}
+        # The worker stages three adapters of up to 5 GiB here, for the evidence of new work.
+        - {name: worker-artifacts, emptyDir: {sizeLimit: 16Gi}}
         - {name: worker-tmp, emptyDir: {sizeLimit: 1Gi}}
         - {name: superlink, emptyDir: {sizeLimit: 20Gi}}
         - {name: superlink-tmp, emptyDir: {sizeLimit: 1Gi}}

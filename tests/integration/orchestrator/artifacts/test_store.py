@@ -46,7 +46,9 @@ def test_stored_artifact_can_be_read(store: ArtifactStore, chunk_bytes: int) -> 
     assert store.put(digest, in_chunks(DATA, chunk_bytes)) is True
     assert store.size_bytes(digest) == len(DATA)
     assert b"".join(store.chunks(digest)) == DATA
-    assert store.read(digest, len(DATA)) == DATA
+    assert store.read(digest, len(DATA)) == store.map(digest) == DATA
+    with pytest.raises(NotFoundError):
+        store.map(sha256_digest(b"other"))
 
 
 def test_put_again_changes_nothing(store: ArtifactStore) -> None:

@@ -31,6 +31,7 @@ SCHEMAS = {
     "0113": "e38982198cf07653",
     "0114": "66c99319e49cb5d1",
     "0115": "66c99319e49cb5d1",
+    "0116": "6379285e134e3d0d",
 }
 """Schema digests by revision. A released digest never changes: add a migration and a new entry."""
 
@@ -93,6 +94,7 @@ def test_a_recalibrated_validation_is_computed_again(tmp_path: Path, databases: 
     with engine.begin() as connection:
         config.attributes["connection"] = connection
         command.stamp(config, "0114")
+        all_tables().tables["work_evidence"].drop(connection)
         row = {"node": "north", "report_digest": ZERO_DIGEST, "report": json.dumps(stored)}
         connection.execute(insert(ValidationReport).values(key | row))
         row = {"report_digests": {}, "summary": {}, "result": '{"recalibration": {"intercept": -9}}'}
