@@ -88,7 +88,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     """Say how to enable the skipped tests, which `-ra` lists with their reasons."""
     if skipped := terminalreporter.stats.get("skipped"):
         terminalreporter.section(f"{len(skipped)} tests skipped")
-        terminalreporter.write_line("To install their system packages: sudo make setup SYSTEM=1")
+        terminalreporter.write_line("If they lack system packages: sudo make setup SYSTEM=1")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -8,10 +8,11 @@ from eth_utils.address import to_checksum_address
 from eth_utils.crypto import keccak
 
 from collegium.common.chain.client import Rpc
-from collegium.common.chain.errors import ChainError
+from collegium.common.chain.errors import ChainError, RpcMissingDataError
 from collegium.common.chain.logs import iter_log_ranges, parse_log
 from collegium.common.chain.values import parse_bytes, parse_quantity
 from collegium.verify.chain_source import open_rpc
+from collegium.verify.gaps import REMEDY, retry_missing
 from contracts.audit.integrity import AnchoredEpoch
 from contracts.protocol import abi
 from contracts.protocol.deployment import Deployment
@@ -34,18 +35,30 @@ def read_anchors(
         senders: The trusted accounts. By default the hub's relayer, which the registry stores as ``helper``.
 
     Raises:
-        ChainError: The endpoint failed, serves another chain or returned unusable data, or the deployment's
-            address does not hold the Anchors contract.
+        ChainError: The endpoint failed, serves another chain, omits anchors or returned unusable data, or
+            the deployment's address does not hold the Anchors contract.
     """
-    rpc = open_rpc(rpc_url, deployment)
+    rpc = open_rpc(rpc_url, deployment.chain_id)
     code = parse_bytes(rpc.request("eth_getCode", deployment.anchors, "latest"), "code")
     if "0x" + code.hex() != abi.load("Anchors").runtime.bytecode:
         raise ChainError(f"the code at {deployment.anchors} is not the Anchors contract")
     trusted: list[str] = [*map(to_checksum_address, senders)] or [_helper(rpc, deployment)]
+    return retry_missing(lambda: _read_epochs(rpc, deployment, trusted))
+
+
+def _read_epochs(rpc: Rpc, deployment: Deployment, trusted: Sequence[str]) -> tuple[AnchoredEpoch, ...]:
+    # Counted before the search, which may then find newer anchors, but never fewer.
+    heads = (rpc.call(deployment.anchors, calldata("Anchors", "headOf", sender)) for sender in trusted)
+    counts = [int.from_bytes(head[:32]) for head in heads]
     topics = [_ANCHORED, ["0x" + sender[2:].lower().rjust(64, "0") for sender in trusted]]
     blocks = range(deployment.block, rpc.request_int("eth_blockNumber") + 1)
     ranges = iter_log_ranges(rpc, [deployment.anchors], topics, blocks)
-    return tuple(_epoch(log, trusted) for _, logs in ranges for log in logs)
+    epochs = tuple(_epoch(log, trusted) for _, logs in ranges for log in logs)
+    for sender, count in zip(trusted, counts, strict=True):
+        numbers = {each.epoch for each in epochs if each.sender == sender}
+        if len(numbers) < max([count, *numbers]):
+            raise RpcMissingDataError(f"the RPC endpoint omits anchors of {sender}: {REMEDY}")
+    return epochs
 
 
 def _helper(rpc: Rpc, deployment: Deployment) -> str:

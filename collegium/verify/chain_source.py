@@ -8,17 +8,24 @@ A full node keeps the state of only its latest blocks. So old logs, which can ta
 before that single block is chosen.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from collegium.common.chain.client import EndpointPool, Rpc
-from collegium.common.chain.endpoint import Endpoint
-from collegium.common.chain.errors import ChainError, ContractRevertError, RpcRejectedError
+from collegium.common.chain.endpoint import Endpoint, RpcRequest
+from collegium.common.chain.errors import (
+    ChainError,
+    ContractRevertError,
+    RpcMissingDataError,
+    RpcRejectedError,
+)
 from collegium.common.chain.evm_probe import BlockSemantics, probe_block_semantics
 from collegium.common.chain.logs import Log, iter_log_ranges, parse_log, parse_position
 from collegium.common.chain.values import parse_bytes, parse_quantity
-from collegium.verify.errors import UnknownTaskError
+from collegium.verify.errors import IncompleteReadError, UnknownTaskError
 from collegium.verify.facts import BlockStamp, LoggedEvent, TaskFacts, ViewCall, applies_to_task
+from collegium.verify.gaps import REMEDY, fetch_complete_logs, retry_missing
 from collegium.verify.verdict import Checkpoint
 from contracts.digests import is_digest
 from contracts.protocol.deployment import Deployment
@@ -56,11 +63,13 @@ _LAST_UNIX_S = 1 << 36
 _MAX_TASKS = (1 << 64) - 1
 _MAX_LOG_DATA_BYTES = 64 << 10
 _MAX_TOPICS = 4
+_RECHECKED_BLOCKS = 100
+"""How many blocks are checked for omitted logs at a time."""
 
 
-def open_rpc(endpoint: str | Endpoint, deployment: Deployment) -> Rpc:
+def open_rpc(endpoint: str | Endpoint, chain_id: int | None) -> Rpc:
     """Return an RPC client with the verifier's timeout and, for a URL, its size limit."""
-    return Rpc(EndpointPool([endpoint], _MAX_RESPONSE_BYTES), deployment.chain_id, timeout_s=60.0)
+    return Rpc(EndpointPool([endpoint], _MAX_RESPONSE_BYTES), chain_id, timeout_s=60.0)
 
 
 class EventHistory(NamedTuple):
@@ -75,7 +84,8 @@ class ChainSource:
     """One deployment as seen through one RPC endpoint, at the block that is the latest on creation.
 
     Attributes:
-        history: Events that need not be read again, if any.
+        history: Events of old blocks that need not be read again, if any.
+        events: All events that ``read_task`` found.
 
     Raises:
         ChainError: The endpoint is unreachable, serves another chain, or has not reached the deployment.
@@ -83,8 +93,11 @@ class ChainSource:
 
     def __init__(self, rpc: str | Rpc, deployment: Deployment) -> None:
         self._deployment = deployment
-        self._rpc = open_rpc(rpc, deployment) if isinstance(rpc, str) else rpc
+        self._rpc = open_rpc(rpc, deployment.chain_id) if isinstance(rpc, str) else rpc
         self.history: EventHistory | None = None
+        self.events: tuple[LoggedEvent, ...] = ()
+        self._events_head: BlockStamp | None = None
+        self._without_code: set[str] = set()
         self.move_to_latest()
 
     def move_to_latest(self) -> None:
@@ -115,10 +128,12 @@ class ChainSource:
         """The timestamp of the block as of which this source reads the chain's state."""
         return self._head.time_unix_s
 
-    def codes(self, addresses: Iterable[str]) -> list[bytes]:
+    def codes(self, addresses: Collection[str]) -> list[bytes]:
         """Return the contract code at each address. Raises ``ChainError``."""
         requests = [("eth_getCode", (address, hex(self.block))) for address in addresses]
-        return [parse_bytes(result, "code") for result in self._rpc.batch(requests)]
+        codes = [parse_bytes(result, "code") for result in self._batch(requests)]
+        self._without_code.update(each for each, code in zip(addresses, codes, strict=True) if not code)
+        return codes
 
     def views(self, kinds: Mapping[ViewCall, Any], address: str | None = None) -> dict[ViewCall, Any]:
         """Call view functions in a batch and return their decoded results. Raises ``ChainError``.
@@ -135,7 +150,7 @@ class ChainSource:
             }
             for contract, function, arguments in kinds
         )
-        results = self._rpc.batch([("eth_call", (call, hex(self.block))) for call in calls])
+        results = self._batch([("eth_call", (call, hex(self.block))) for call in calls])
         try:
             return {
                 call: decode_result(
@@ -168,10 +183,11 @@ class ChainSource:
             ChainError: The endpoint failed or returned unusable data, or a reorganisation replaced the block.
         """
         view = self._task_view(task)
-        logged = self._events(self.block)
+        if self._events_head != self._head:
+            self.events, self._events_head = self._events(self.block), self._head
         own = [
             each
-            for each in logged
+            for each in self.events
             if applies_to_task(each.event, task) or isinstance(each.event, TaskCreated)
         ]
         events = [each.event for each in own]
@@ -185,7 +201,7 @@ class ChainSource:
             block=self.block,
             deployment=self._deployment,
             view=view,
-            events=logged,
+            events=self.events,
             rounds=dict(zip(numbers, rounds.values(), strict=True)),
             view_results=self._read_view_results(task, events),
             wallets=self._wallets(events),
@@ -198,6 +214,35 @@ class ChainSource:
             raise ChainError(f"block {self.block} was replaced while it was read: try again")
         return result
 
+    def require_complete(self, last: int) -> None:
+        """Check that the endpoint has omitted no contract's code, and no event up to block ``last``.
+
+        This reads every header, newest first, so it is meant for when a fact seems wrong.
+
+        Raises:
+            IncompleteReadError: Omitted events were found. The next ``read_task`` includes them.
+            RpcMissingDataError: The endpoint lacks logs or state.
+            ChainError: It failed or returned unusable data.
+        """
+        requests = [("eth_getCode", (address, "latest")) for address in self._without_code]
+        if any(parse_bytes(result, "code") for result in self._batch(requests)):
+            raise RpcMissingDataError(
+                f"the RPC endpoint shows a contract now, but not at block {self.block}: {REMEDY}"
+            )
+        decoder, counts = EventDecoder(self._deployment), Counter(each.block for each in self.events)
+        topics = {bytes.fromhex(topic[2:]) for topic in decoder.state_changing_topics}
+        blocks = range(last, self._deployment.block - 1, -1)
+        while part := blocks[:_RECHECKED_BLOCKS]:
+            logs = fetch_complete_logs(self._rpc, emitter_addresses(self._deployment), part)
+            found = _decode_logs(decoder, (log for log in logs if topics & {*parse_log(log)[0][:1]}))
+            if gaps := Counter(each.block for each in found) - counts:
+                kept = (each for each in self.events if each.block not in gaps)
+                added = (each for each in found if each.block in gaps)
+                self.events = tuple(sorted((*kept, *added), key=lambda each: each.block))
+                self.history = None
+                raise IncompleteReadError(f"the RPC endpoint omitted logs of block {min(gaps)}: {REMEDY}")
+            blocks = blocks[len(part) :]
+
     def is_last_closed(self, task: int, last: Checkpoint | None) -> bool:
         """Return whether a task's latest closed round on chain is still ``last``, in the same block.
 
@@ -208,6 +253,9 @@ class ChainSource:
         if last is None:
             return count == 0
         return count == last.round and self.read_block(last.block).hash == last.block_hash
+
+    def _batch(self, requests: Sequence[RpcRequest]) -> list[Any]:
+        return retry_missing(lambda: self._rpc.batch(requests))
 
     # Views
 
@@ -297,7 +345,8 @@ class ChainSource:
 
     def _blocks(self, numbers: set[int]) -> dict[int, BlockStamp]:
         ordered = sorted(numbers)
-        return dict(zip(ordered, map(_block, self._rpc.headers(ordered), ordered), strict=True))
+        headers = retry_missing(lambda: self._rpc.headers(ordered))
+        return dict(zip(ordered, map(_block, headers, ordered), strict=True))
 
     def _events(self, last: int) -> tuple[LoggedEvent, ...]:
         """Return all events of the contracts up to a block, in chain order."""
@@ -308,17 +357,22 @@ class ChainSource:
         return old.events + self._search_events(range(old.block + 1, last + 1))
 
     def _search_events(self, blocks: range) -> tuple[LoggedEvent, ...]:
-        deployment = self._deployment
-        decoder = EventDecoder(deployment)
-        found: dict[tuple[int, int], LoggedEvent | None] = {}
-        for _, logs in iter_log_ranges(
-            self._rpc, emitter_addresses(deployment), [decoder.state_changing_topics], blocks
-        ):
-            for log in logs:
-                if (position := parse_position(log)) in found:
-                    raise ChainError(f"the endpoint gave the log at {position} twice")
-                found[position] = _decoded(decoder, log, block=position[0])
-        return tuple(log for _, log in sorted(found.items()) if log is not None)
+        decoder, addresses = EventDecoder(self._deployment), emitter_addresses(self._deployment)
+
+        def search() -> tuple[LoggedEvent, ...]:
+            ranges = iter_log_ranges(self._rpc, addresses, [decoder.state_changing_topics], blocks)
+            return _decode_logs(decoder, (log for _, logs in ranges for log in logs))
+
+        return retry_missing(search)
+
+
+def _decode_logs(decoder: EventDecoder, logs: Iterable[Log]) -> tuple[LoggedEvent, ...]:
+    found: dict[tuple[int, int], LoggedEvent | None] = {}
+    for log in logs:
+        if (position := parse_position(log)) in found:
+            raise ChainError(f"the endpoint gave the log at {position} twice")
+        found[position] = _decoded(decoder, log, block=position[0])
+    return tuple(log for _, log in sorted(found.items()) if log is not None)
 
 
 def _decoded(decoder: EventDecoder, log: Log, block: int) -> LoggedEvent | None:

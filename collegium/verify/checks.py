@@ -3,15 +3,21 @@
 from collections.abc import Sequence
 from pathlib import Path
 
+from collegium.common.system.retry import build_retrying
 from collegium.verify.artifact_source import ArtifactSource, open_source
 from collegium.verify.cache import Cache
 from collegium.verify.comparison import Comparison, MismatchError
 from collegium.verify.endpoints import CrossCheckedChain
+from collegium.verify.errors import IncompleteReadError
 from collegium.verify.facts import TaskFacts
 from collegium.verify.replay import Replay
 from collegium.verify.signers import PinnedSigners, parse_signers
-from collegium.verify.verdict import Verdict, WrongFact
+from collegium.verify.verdict import Suspect, Verdict, WrongFact
 from contracts.protocol.deployment import Deployment
+
+_MAY_BE_THE_ENDPOINT = (Suspect.ENDPOINT, Suspect.DEPLOYMENT, Suspect.SIGNERS)
+"""The other suspects' faults are in files or signed messages, whatever else an endpoint omits."""
+_MAX_READS = 10
 
 
 def verify_task(
@@ -63,7 +69,7 @@ def verify_task(
     if isinstance(signers, str | Path):
         signers = parse_signers(Path(signers).read_text("utf-8"))
     chain = CrossCheckedChain([rpc_urls] if isinstance(rpc_urls, str) else rpc_urls, deployment)
-    return verify_at(chain, artifacts, task, signers, Comparison(list_facts=list_facts), Cache())
+    return verify_at(chain, artifacts, task, signers, Cache(), list_facts=list_facts)
 
 
 def verify_at(
@@ -71,26 +77,48 @@ def verify_at(
     source: ArtifactSource,
     task: int,
     signers: PinnedSigners | None,
-    compare: Comparison,
     cache: Cache,
+    *,
+    list_facts: bool = False,
 ) -> Verdict:
     """Read a task at the block that ``endpoints`` is set to, recompute it, and return the verdict.
 
     Checks the contracts' code, that the endpoints agree, and all signatures, results and aggregates. A
-    mismatch is not raised but returned in ``Verdict.wrong``.
+    mismatch is not raised but returned in ``Verdict.wrong``, unless an endpoint has omitted data.
 
     Args:
         endpoints: The RPC endpoints.
         source: Where the artifacts are read from.
         task: The task's number on chain.
         signers: Council and node keys that the validator knows independently of the endpoints, if any.
-        compare: Counts the compared values, and notes those that cannot be checked.
         cache: Results of earlier runs, whose artifacts are not read again. New results are added.
+        list_facts: Also list every fact that agrees.
 
     Raises:
-        ChainError: An endpoint failed or returned unusable data.
+        ChainError: An endpoint failed, is pruned, lags behind or returned unusable data.
         VerificationError: The task does not exist, or the artifact source cannot be read.
     """
+
+    def attempt() -> Verdict:
+        verdict = _read_and_verify(endpoints, source, task, signers, Comparison(list_facts=list_facts), cache)
+        if verdict.wrong is not None and verdict.wrong.suspect in _MAY_BE_THE_ENDPOINT:
+            endpoints.require_complete(verdict.replayed_block)
+        return verdict
+
+    retrying = build_retrying(
+        lambda error: isinstance(error, IncompleteReadError), max_attempts=_MAX_READS, initial_s=0
+    )
+    return retrying(attempt)
+
+
+def _read_and_verify(
+    endpoints: CrossCheckedChain,
+    source: ArtifactSource,
+    task: int,
+    signers: PinnedSigners | None,
+    compare: Comparison,
+    cache: Cache,
+) -> Verdict:
     try:
         facts = endpoints.read_task(task, compare)
     except MismatchError as found:
@@ -152,5 +180,6 @@ def verify_facts(
         discarded_rounds=task.discarded_rounds,
         facts=tuple(compare.facts),
         wrong=wrong,
+        replayed_block=replay.block,
         notes=tuple(compare.notes),
     )

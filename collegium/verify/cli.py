@@ -17,6 +17,7 @@ from collegium.common.system.text_file import read_text
 from collegium.verify import checks
 from collegium.verify.artifact_source import open_source
 from collegium.verify.command import no_verdict_on_error, read_token, time_limit
+from collegium.verify.discovery import find_deployment
 from collegium.verify.errors import VerificationInputError
 from collegium.verify.evidence import verify_bundle, verify_bundle_offline
 from collegium.verify.rendering import print_log_line, print_verdict
@@ -40,7 +41,10 @@ RpcUrlsOption = Annotated[
     ),
 ]
 _DeploymentOption = Annotated[
-    Path, typer.Option(envvar="COLLEGIUM_DEPLOYMENT_FILE", help="The deployment file.")
+    Path | None, typer.Option(envvar="COLLEGIUM_DEPLOYMENT_FILE", help="The deployment file.")
+]
+_CouncilOption = Annotated[
+    str | None, typer.Option(help="Instead of --deployment: the Council contract's address.")
 ]
 _TimeoutOption = Annotated[
     float, typer.Option(min=1, max=1e6, help="The time limit of one check, in seconds.")
@@ -54,7 +58,8 @@ _watch_option = partial(typer.Option, rich_help_panel=_WATCHING)
 def verify(
     context: typer.Context,
     task: _TaskOption,
-    deployment: _DeploymentOption,
+    deployment: _DeploymentOption = None,
+    council: _CouncilOption = None,
     rpc_url: RpcUrlsOption = [],  # noqa: B006
     artifacts: Annotated[
         str | None,
@@ -118,7 +123,7 @@ def verify(
             token = read_token(token_file) if token_file else None
             source = open_source(artifacts, token=token) if artifacts and bundle is None else None
             known = parse_signers(read_text(signers)) if signers else None
-            at = Deployment.parse(read_text(deployment).encode())
+            at = _load_deployment(context, deployment, council, [] if offline else rpc_url)
         if not watch:
             _refuse_watch_options(context)
         if offline:
@@ -134,7 +139,9 @@ def verify(
                 verdict = verify_bundle(bundle, rpc_url, at, task, known, facts, anchored_by or ())
             _end_with(verdict, as_json)
         if source is None:
-            raise VerificationInputError("pass --artifacts or --bundle")
+            raise VerificationInputError(
+                "the chain holds only the digests of a task's files: pass --artifacts or --bundle"
+            )
         if not watch:
             with time_limit(timeout_s):
                 verdict = checks.verify_task(rpc_url, source, at, task, known, facts)
@@ -153,6 +160,19 @@ def verify(
         with open_folder(folder, at, task) as opened:
             watcher = Watcher(config, opened, destination, print_log_line)
             raise typer.Exit(watcher.run(interval_s, once=once, exit_on_wrong=exit_on_wrong))
+
+
+def _load_deployment(
+    context: typer.Context, file: Path | None, council: str | None, rpc_urls: list[str]
+) -> Deployment:
+    if council is None and file is not None:
+        return Deployment.parse(read_text(file).encode())
+    if council is None or not is_address(council) or not rpc_urls or _is_given(context, "deployment"):
+        raise VerificationInputError("pass either --deployment, or --council with an address and --rpc-url")
+    found = find_deployment(rpc_urls, council)
+    addresses = ", ".join(f"{name} {address}" for name, address in found.addresses.items())
+    typer.echo(f"found on chain {found.chain_id}, from block {found.block}: {addresses}", err=True)
+    return found
 
 
 def _load_destination(url: str | None) -> Destination | None:

@@ -98,13 +98,23 @@ def describe_wrong_contracts(endpoint: str | Endpoint, deployment: Deployment) -
         ChainError: The endpoint failed or returned unusable data.
     """
     try:
-        check_contracts(ChainSource(open_rpc(endpoint, deployment), deployment), deployment, Comparison())
+        chain = ChainSource(open_rpc(endpoint, deployment.chain_id), deployment)
+        check_contracts(chain, deployment, Comparison())
     except MismatchError as error:
         return (
             f"the deployment file names contract version {deployment.contract_version}, but its addresses "
             f"hold other contracts, or none ({error}): check that file and rpc_url"
         )
     return None
+
+
+def is_code_of(contract: abi.ContractName, code: bytes) -> bool:
+    """Return whether code is that of a committed contract, whatever its immutables and libraries are."""
+    try:
+        _check_code(contract, code, Comparison())
+    except MismatchError:
+        return False
+    return True
 
 
 def _check_code(contract: abi.ContractName, code: bytes, compare: Comparison) -> list[bytes]:

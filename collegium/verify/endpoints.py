@@ -15,8 +15,9 @@ from collegium.common.chain.errors import ChainError
 from collegium.verify.chain_source import ChainSource
 from collegium.verify.comparison import Comparison, MismatchError, build_mismatch
 from collegium.verify.deployed import check_contracts
-from collegium.verify.errors import NO_VERDICT_ERRORS
+from collegium.verify.errors import NO_VERDICT_ERRORS, VerificationTimeoutError
 from collegium.verify.facts import BlockStamp, TaskFacts
+from collegium.verify.gaps import find_last_gap
 from collegium.verify.verdict import Checkpoint, Suspect
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.events import ContractEvent
@@ -45,7 +46,7 @@ class CrossCheckedChain:
         self._confirmations = confirmations
         self._chains: list[tuple[str, ChainSource]] = []
         for url in rpc_urls:
-            with _tag_errors(host := EndpointUrl(url).host):
+            with tag_errors(host := EndpointUrl(url).host):
                 self._chains.append((host, ChainSource(url, deployment)))
         self._select_block()
 
@@ -58,7 +59,7 @@ class CrossCheckedChain:
         """Return what ``read`` returns at each endpoint. An error names the endpoint's host."""
         results = []
         for host, chain in self._chains:
-            with _tag_errors(host):
+            with tag_errors(host):
                 results.append(read(chain))
         return results
 
@@ -68,7 +69,7 @@ class CrossCheckedChain:
         self.block = behind.block
         for host, chain in self._chains:
             if chain.block != self.block:
-                with _tag_errors(host):
+                with tag_errors(host):
                     chain.rewind_to(self.block + 1)
                     next_unix_s = chain.block_time_unix_s
                     chain.rewind_to(self.block)
@@ -111,7 +112,7 @@ class CrossCheckedChain:
             UnknownTaskError: There is no such task.
         """
         for index, (host, chain) in enumerate(self._chains):
-            with _tag_errors(host):
+            with tag_errors(host):
                 # Check the code first: other contracts could return anything.
                 try:
                     check_contracts(chain, self._deployment, compare)
@@ -128,6 +129,24 @@ class CrossCheckedChain:
             _require_same(first, first_host, facts, host)
         return first
 
+    def require_complete(self, last: int | None) -> None:
+        """Check that no endpoint has omitted data that could explain a mismatch.
+
+        Args:
+            last: The last block whose events matter. By default, the last in which the endpoints differ.
+
+        Raises:
+            IncompleteReadError: Omitted events were found. The next ``read_task`` includes them.
+            ChainError: An endpoint is pruned, lags behind, or failed.
+        """
+        block = find_last_gap(*(chain.events for _, chain in self._chains)) if last is None else last
+        try:
+            self._ask_each(lambda chain: chain.require_complete(block))
+        except VerificationTimeoutError as error:
+            raise VerificationTimeoutError(
+                f"the RPC endpoint's data is inconsistent; while searching it for omitted logs: {error}"
+            ) from error
+
     def _read_histories(self) -> None:
         """Read the old logs, then select a new block, whose state the endpoints have not pruned meanwhile."""
         for _ in range(_MAX_CATCH_UPS):
@@ -141,7 +160,7 @@ class CrossCheckedChain:
 
 
 @contextmanager
-def _tag_errors(host: str) -> Iterator[None]:
+def tag_errors(host: str) -> Iterator[None]:
     """Add the endpoint's host to errors raised in the block."""
     try:
         yield

@@ -32,5 +32,9 @@ class VerificationTimeoutError(VerificationError):
     """The verification exceeded its time limit."""
 
 
+class IncompleteReadError(ChainError):
+    """An endpoint omitted logs at first, and returned them when asked again."""
+
+
 NO_VERDICT_ERRORS = (VerificationError, ChainError)
 """All errors that end a verification without a verdict."""

@@ -25,6 +25,7 @@ from collegium.verify.comparison import Comparison, MismatchError, build_mismatc
 from collegium.verify.endpoints import CrossCheckedChain
 from collegium.verify.errors import VerificationError, VerificationInputError
 from collegium.verify.facts import TaskFacts
+from collegium.verify.gaps import find_last_gap
 from collegium.verify.signers import PinnedSigners
 from collegium.verify.snapshot import read_snapshot
 from collegium.verify.verdict import MISSING, AuditLogFacts, Suspect, Verdict
@@ -135,7 +136,7 @@ def verify_bundle(
     """
     with _open_bundle(path, deployment, task) as bundle:
         chain, cache = CrossCheckedChain(rpc_urls, deployment), Cache()
-        verdict = checks.verify_at(chain, bundle, task, signers, Comparison(list_facts=list_facts), cache)
+        verdict = checks.verify_at(chain, bundle, task, signers, cache, list_facts=list_facts)
         closed, wrong = bundle.index.rounds_closed, verdict.wrong
         if wrong is not None and not (wrong.found == MISSING and (wrong.round or 0) > closed):
             return verdict
@@ -200,8 +201,9 @@ def _open_bundle(path: Path, deployment: Deployment, task: int) -> Iterator[Bund
         raise VerificationInputError(f"{path} is not a file")
     with _SizeLimitedReader(io.FileIO(path)) as file:
         bundle = Bundle(file)
-        if bundle.deployment != deployment:
-            raise VerificationInputError("the bundle belongs to another deployment than your deployment file")
+        # A deployment file's block may precede the founding block, which `find_deployment` returns.
+        if bundle.deployment.model_copy(update={"block": deployment.block}) != deployment:
+            raise VerificationInputError("the bundle belongs to another deployment than yours")
         if bundle.index.task != task:
             raise VerificationInputError(f"the bundle is for task {bundle.index.task}, not for task {task}")
         yield bundle
@@ -229,7 +231,9 @@ def _compare_with_chain(recorded: TaskFacts, chain: CrossCheckedChain) -> None:
             f"the bundle is of block {recorded.block}, but the endpoint is at {live.block}"
         )
     assert_equal = partial(compare.assert_equal, suspect=Suspect.BUNDLE)
-    events = (each for each in live.events if each.block <= recorded.block)
+    events = [each for each in live.events if each.block <= recorded.block]
+    # The replay does not notice if the endpoint omits another task's events.
+    chain.require_complete(find_last_gap(events, recorded.events))
     for number, (expected, found) in enumerate(zip_longest(events, recorded.events), start=1):
         assert_equal(f"event {number} of the bundle", expected=expected, found=found)
     for number, block in recorded.blocks.items():

@@ -72,6 +72,11 @@ class Replay:
         self._artifacts: ArtifactChecks | None = None
 
     @property
+    def block(self) -> int:
+        """The block that the replay has reached."""
+        return self._log.block
+
+    @property
     def rounds(self) -> tuple[RoundView, ...]:
         """The rounds verified so far."""
         return tuple(self._task.rounds) if self._task else ()

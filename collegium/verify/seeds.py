@@ -19,8 +19,8 @@ def report_seed_limits(facts: TaskFacts, compare: Comparison) -> None:
     if deployment.has_custom_randomness:
         compare.note_unchecked(
             f"whether anybody can predict or choose the seeds: {deployment.randomness} is the consortium's "
-            "own source of randomness. Its code has the hash in the deployment file, but what that code "
-            "does, its storage and the contracts it calls are unknown to the verifier"
+            f"own source of randomness. Its code has the hash {deployment.randomness_code_hash}, but what "
+            "that code does, its storage and the contracts it calls are unknown to the verifier"
         )
     if not semantics.hashes_match:
         differing = "blockhash" if semantics.numbers_match else "block.number and blockhash"

@@ -42,7 +42,7 @@ def record_snapshot(rpc_url: str, deployment: Deployment, task: int) -> tuple[by
         ChainError: The endpoint failed or returned unusable data.
         UnknownTaskError: There is no such task.
     """
-    rpc = _RecordingRpc(open_rpc(rpc_url, deployment))
+    rpc = _RecordingRpc(open_rpc(rpc_url, deployment.chain_id))
     chain = ChainSource(rpc, deployment)
     if chain.extend_history():
         chain.move_to_latest()

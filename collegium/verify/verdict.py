@@ -2,7 +2,7 @@
 
 from enum import StrEnum
 
-from pydantic import BaseModel, ConfigDict
+from pydantic import BaseModel, ConfigDict, Field
 
 from contracts.api.tasks import WorkEvidence
 from contracts.digests import Digest
@@ -120,6 +120,8 @@ class Verdict(_Part):
     """Which of "council" and "nodes" had keys that the validator knew independently of the endpoint."""
     wrong: WrongFact | None
     """The first wrong fact, or None if everything agrees."""
+    replayed_block: int | None = Field(default=None, exclude=True)
+    """The block at which the replay of the events stopped, or None if it did not start."""
     actions: int = 0
     """The number of governance actions whose signatures were verified."""
     signatures: int = 0

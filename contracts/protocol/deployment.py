@@ -12,6 +12,10 @@ from contracts.sanitize import describe_validation_error
 
 BUILTIN_CHAIN_ID = 0x436F6C6C
 """The ID of every chain that a hub runs itself. Contract addresses keep their signatures apart."""
+NO_BUILTIN_TREASURY = (
+    "the built-in chain takes no treasury, because the hub's operator could rewrite its balances: omit "
+    "--token and --test-token-holder, or pass the --rpc-url of an independent chain"
+)
 
 
 class InvalidDeploymentError(ProtocolError):

@@ -12,13 +12,17 @@ from eth_utils.crypto import keccak
 from collegium.common.chain.bindings import ContractReader, encode_deployment
 from collegium.common.chain.client import Rpc
 from collegium.common.chain.evm_probe import require_evm_version
-from collegium.common.chain.safe_web3 import compute_contract_address
 from collegium.common.chain.sender import TransactionSender
-from collegium.common.chain.transactions import CallData
+from collegium.common.chain.transactions import CallData, compute_contract_address
 from collegium.common.chain.values import parse_bytes
 from contracts.protocol import abi
 from contracts.protocol.abi import CONTRACT_VERSION
-from contracts.protocol.deployment import Deployment
+from contracts.protocol.deployment import (
+    BUILTIN_CHAIN_ID,
+    NO_BUILTIN_TREASURY,
+    Deployment,
+    InvalidDeploymentError,
+)
 from contracts.protocol.settlement import sort_addresses
 from contracts.protocol.views import InvalidViewError, SeedStatus, SeedView
 from orchestrator.chain.ports import ContractRevertError
@@ -57,6 +61,7 @@ def deploy(
         randomness: The address of a custom ``IRandomness``. By default, seeds are block hashes.
 
     Raises:
+        InvalidDeploymentError: A treasury is requested on a hub's built-in chain.
         UnsupportedEvmError: The chain's EVM is too old for the contracts.
         ChainError: The endpoint failed, the deployer lacks funds, or a transaction was not mined in time.
         ContractRevertError: The token or the source of randomness is unusable, or a constructor reverted.
@@ -69,6 +74,8 @@ def deploy(
         code = encode_deployment(name, *arguments, **libraries)
         return to_checksum_address(deployer.transact(CallData(None, code))["contractAddress"])
 
+    if chain_id == BUILTIN_CHAIN_ID and (token or test_token_holder):
+        raise InvalidDeploymentError(NO_BUILTIN_TREASURY)
     require_evm_version(rpc)
     randomness_code_hash = None if randomness is None else _check_randomness(rpc, randomness)
     if token is not None and rpc.request("eth_getCode", token, "latest") == "0x":

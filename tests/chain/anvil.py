@@ -1,17 +1,21 @@
-"""Runs a real Anvil node on a free port."""
+"""Runs a real Anvil node on a free port, or connects to the chain that the environment names."""
 
+import os
 import re
 import shutil
 import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 import httpx
+import pytest
 
+from collegium.common.chain.safe_web3 import Account
+from contracts.protocol.signatures import derive_address
 from tests.support.paths import REPOSITORY
 
 ANVIL = REPOSITORY / "contracts" / "evm" / "node_modules" / ".bin" / "anvil"
@@ -22,6 +26,10 @@ RICH_KEYS = (
     "0x59c6995e998f97a5a0044966f0945389dc9e86dae88c7a8412f4603b6b78690d",
 )
 """Private keys of Anvil's first two prefunded development accounts."""
+EXTERNAL_URL = os.environ.get("COLLEGIUM_TEST_RPC_URL")
+"""Another client's endpoint to test instead of Anvil. `COLLEGIUM_TEST_KEY` is a funded key on its chain."""
+_MAX_WAIT_S = 120
+_EXTERNAL_BALANCE_WEI = 10 * 10**18
 # Shared, because a history takes thousands of calls. They are plain HTTP, so it needs no CAs.
 _CLIENT = httpx.Client(timeout=RPC_TIMEOUT_S, verify=False, trust_env=False)
 
@@ -86,6 +94,60 @@ class Anvil:
         self.rpc("anvil_setBalance", address, hex(10**21))
 
 
+@dataclass(frozen=True)
+class ExternalChain(Anvil):
+    """Any node, through standard methods alone. A test that needs more is skipped when it asks for it."""
+
+    funder_key: str = field(repr=False)
+
+    def rpc(self, method: str, *parameters: object) -> Any:
+        """Make a standard JSON-RPC call and return its result."""
+        if method.startswith(("anvil_", "evm_")):
+            pytest.skip(f"needs Anvil's {method}")
+        return super().rpc(method, *parameters)
+
+    def mine(self, blocks: int = 1) -> None:
+        """Wait for blocks. Sends transactions, because some chains add no empty ones."""
+        last = self.head() + blocks
+        while self.head() < last:
+            self._transfer(derive_address(self.funder_key), 0)
+
+    def pass_time(self, seconds: int) -> None:
+        """Wait until the chain's time has advanced."""
+        if seconds > _MAX_WAIT_S:
+            pytest.skip(f"needs Anvil to pass {seconds} s")
+        self.mine()
+        time.sleep(seconds)
+        self.mine()
+
+    def give_gas(self, address: str) -> None:
+        """Top up an account from the funded key."""
+        if (
+            missing_wei := _EXTERNAL_BALANCE_WEI - int(self.rpc("eth_getBalance", address, "latest"), 16)
+        ) > 0:
+            self._transfer(address, missing_wei)
+
+    def _transfer(self, to: str, value_wei: int) -> None:
+        fields = {
+            "chainId": int(self.rpc("eth_chainId"), 16),
+            "nonce": int(self.rpc("eth_getTransactionCount", derive_address(self.funder_key), "latest"), 16),
+            "to": to,
+            "value": value_wei,
+            "gas": 21_000,
+            "gasPrice": 2 * int(self.rpc("eth_gasPrice"), 16),
+        }
+        raw = bytes(Account.sign_transaction(fields, self.funder_key).raw_transaction)
+        self.wait_for_success(self.rpc("eth_sendRawTransaction", "0x" + raw.hex()))
+
+
+def connect_external(rpc_url: str, funder_key: str) -> ExternalChain:
+    """Return a chain on which the accounts of `RICH_KEYS` can pay for gas."""
+    chain = ExternalChain(rpc_url, 0, funder_key)
+    for key in RICH_KEYS:
+        chain.give_gas(derive_address(key))
+    return chain
+
+
 @contextmanager
 def running_anvil(log: Path, *arguments: str, port: int = 0) -> Iterator[Anvil]:
     """Start Anvil, wait until it listens, and stop it at the end."""
@@ -100,6 +162,8 @@ def running_anvil(log: Path, *arguments: str, port: int = 0) -> Iterator[Anvil]:
 
 def start_anvil(log: Path, *arguments: str, port: int = 0) -> tuple["subprocess.Popen[bytes]", Anvil]:
     """Start Anvil on a port (0: a free one) and wait until it listens; the caller stops it."""
+    if EXTERNAL_URL:
+        pytest.skip("needs an Anvil of its own")
     shutil.rmtree(_states(log), ignore_errors=True)
     command = [str(ANVIL), "--host", "127.0.0.1", "--port", str(port)]
     command += ["--cache-path", str(_states(log)), *arguments]

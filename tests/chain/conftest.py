@@ -1,12 +1,13 @@
 """Fixtures for the chain tests: one Anvil per session, on which each test deploys its own contracts."""
 
+import os
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 
 import pytest
 
-from tests.chain.anvil import Anvil, running_anvil
+from tests.chain.anvil import EXTERNAL_URL, Anvil, connect_external, running_anvil
 from tests.chain.consortium import ChainConsortium
 from tests.chain.history import ChainHistory, build_history
 from tests.chain.scripted_nodes import RoundScript
@@ -14,9 +15,18 @@ from tests.chain.scripted_nodes import RoundScript
 
 @pytest.fixture(scope="session")
 def anvil(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Anvil]:
-    """A chain that mines every transaction immediately."""
+    """A chain that mines every transaction immediately, unless the environment names another."""
+    if EXTERNAL_URL:
+        yield connect_external(EXTERNAL_URL, os.environ["COLLEGIUM_TEST_KEY"])
+        return
     with running_anvil(tmp_path_factory.mktemp("anvil") / "anvil.log") as running:
         yield running
+
+
+@pytest.fixture(autouse=True)
+def _retry_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep the verifier from waiting for the faulty endpoints of these tests to catch up."""
+    monkeypatch.setattr("collegium.verify.gaps._INITIAL_BACKOFF_S", 0)
 
 
 @pytest.fixture

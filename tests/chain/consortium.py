@@ -40,7 +40,7 @@ from contracts.task import TaskSpec
 from orchestrator.chain.deploy import deploy
 from orchestrator.chain.lane import RpcTransactionLane
 from orchestrator.chain.reader import RpcChainReader
-from tests.chain.anvil import RICH_KEYS, Anvil
+from tests.chain.anvil import EXTERNAL_URL, RICH_KEYS, Anvil
 from tests.chain.scripted_nodes import (
     HONEST,
     INITIAL_ADAPTER,
@@ -69,7 +69,7 @@ MEMBERS = tuple(map(derive_address, COUNCIL_KEYS))
 THRESHOLD = 2
 COUNCIL_LINE = f"council {THRESHOLD} {' '.join(MEMBERS)}"
 """The line of a signers file that pins the founding council."""
-PHASE_S = 1_000
+PHASE_S = 60 if EXTERNAL_URL else 1_000
 """The longest phase. Their lengths differ, so that a test notices if two are confused."""
 APPEAL_S = 2_000
 DEFAULT_TERMS = Terms(

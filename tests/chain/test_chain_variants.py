@@ -32,6 +32,7 @@ from tests.chain.hub_folder import COUNCIL, HubFolder
 from tests.chain.provider import InjectedRpcError, tampering_proxy
 from tests.chain.scripted_nodes import create_nodes
 from tests.chain.test_verify import PINNED
+from tests.chain.test_verify_discovery import assert_found
 from tests.chain.test_verify_endpoint import OTHER_HASH, code_changed, flip, log_changed
 
 PAGE = (PROJECT.parents[1] / "docs/how-to/chains.md").read_text()
@@ -190,6 +191,10 @@ def test_seed_no_longer_reported_by_custom_source_is_unchecked(with_beacon: Chai
     with tampering_proxy(with_beacon.anvil.rpc_url, revert) as url:
         verdict = verify(with_beacon, 1, url)
     assert (verdict.ok, verdict.facts_unchecked) == (True, 2)
+
+
+def test_beacon_is_found_from_the_councils_address(with_beacon: ChainConsortium) -> None:
+    assert_found(with_beacon.deployment, with_beacon.anvil.rpc_url)
 
 
 def test_beacon_accepts_one_seed_per_past_block_from_its_operator(

@@ -130,7 +130,7 @@ def test_a_dead_or_foreign_endpoint_is_a_chain_error(consortium: ChainConsortium
     foreign = consortium.deployment.model_copy(update={"chain_id": 1})
     for url, deployment, fragment in (
         ("http://127.0.0.1:1", consortium.deployment, "failed"),
-        (consortium.anvil.rpc_url, foreign, "chain 31337"),
+        (consortium.anvil.rpc_url, foreign, f"chain {consortium.deployment.chain_id}"),
     ):
         lane = RpcTransactionLane(url, deployment, key)
         with pytest.raises(ChainError, match=fragment):

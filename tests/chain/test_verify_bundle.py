@@ -14,9 +14,11 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
+from collegium.common.chain.errors import RpcMissingDataError
 from collegium.common.web.errors import UnavailableError
 from collegium.verify import evidence as verifying
 from collegium.verify.cli import app
+from collegium.verify.evidence import verify_bundle
 from collegium.verify.snapshot import read_snapshot, record_snapshot
 from contracts.audit import evidence
 from contracts.audit.log import AuditEntry, AuditRow, epoch_root
@@ -31,7 +33,9 @@ from orchestrator.worker.indexer import Indexer
 from orchestrator.worker.retention import RetentionService
 from tests.chain.anvil import Anvil, running_anvil
 from tests.chain.consortium import APPEAL_S, COUNCIL_LINE, OUTSIDER, RELAYER_KEY, ChainConsortium
+from tests.chain.provider import tampering_proxy
 from tests.chain.scripted_nodes import RoundScript
+from tests.chain.test_verify_gaps import without_logs
 from tests.support.databases import new_database, open_test_database
 
 ENTRY = AuditEntry(
@@ -286,6 +290,29 @@ def test_export_follows_the_chain_and_not_the_projection(case: BundleCase) -> No
     assert case.verify(later.bundle, "--offline")[0] == 3
     with pytest.raises(UnavailableError):
         replace(case.service, rpc_urls=("http://127.0.0.1:1",)).bundle(1)
+
+
+def test_bundle_is_verified_with_the_councils_address(case: BundleCase) -> None:
+    (file := case.folder / "bundle.zip").write_bytes(case.bundle)
+    at, url = case.consortium.deployment, case.consortium.anvil.rpc_url
+    done = CliRunner().invoke(
+        app, ["--task=1", f"--bundle={file}", f"--council={at.council}", f"--rpc-url={url}"]
+    )
+    assert done.exit_code == 0, done.output
+
+
+def test_bundle_is_not_blamed_for_events_that_the_endpoint_omits(case: BundleCase, tmp_path: Path) -> None:
+    consortium = case.consortium
+    assert case.service is not None
+    with consortium.anvil.rolled_back():
+        # The replay of task 1 does not need the request of another task's round.
+        consortium.request_round(consortium.create_task())
+        (file := tmp_path / "bundle.zip").write_bytes(b"".join(case.service.bundle(1)))
+        with (
+            tampering_proxy(consortium.anvil.rpc_url, without_logs([consortium.anvil.head()])) as url,
+            pytest.raises(RpcMissingDataError),
+        ):
+            verify_bundle(file, [url], consortium.deployment, 1)
 
 
 def test_snapshot_joins_logs_that_were_read_in_parts(

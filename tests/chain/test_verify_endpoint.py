@@ -227,11 +227,15 @@ def log_changed(event: str, contract: abi.ContractName, change: Callable[[list[A
     return alter
 
 
-def test_a_changed_score_in_the_logs_is_reported(history: ChainHistory) -> None:
-    def change(values: list[Any]) -> None:
-        values[0] = (values[0][0] + 1, *values[0][1:])
+def raise_score(values: list[Any]) -> None:
+    values[0] = (values[0][0] + 1, *values[0][1:])
 
-    wrong = verify_tampered(history, log_changed("Revealed", "Rounds", change)).wrong
+
+FORGED_SCORE = log_changed("Revealed", "Rounds", raise_score)
+
+
+def test_a_changed_score_in_the_logs_is_reported(history: ChainHistory) -> None:
+    wrong = verify_tampered(history, FORGED_SCORE).wrong
     assert wrong is not None
     assert (wrong.round, wrong.fact) == (history.final, "the revealed scores' commitment")
 
@@ -386,7 +390,8 @@ def test_counts_claimed_by_the_endpoint_do_not_drive_requests(history: ChainHist
     wrong = verify_tampered(history, many).wrong
     assert wrong is not None
     assert (wrong.fact, wrong.expected) == ("Lens.taskOf.rounds_requested", str(history.last))
-    assert requests < 500
+    # The search for omitted logs reads each block's header.
+    assert requests < 500 + history.consortium.anvil.head()
 
 
 def test_a_chain_that_is_replaced_while_it_is_read_gives_no_verdict(history: ChainHistory) -> None:

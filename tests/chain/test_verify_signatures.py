@@ -21,6 +21,7 @@ from tests.chain.history import ChainHistory
 from tests.chain.provider import Alter, tampering_proxy
 from tests.chain.scripted_nodes import build_adapter
 from tests.chain.test_verify import PINNED, read_facts, verify
+from tests.chain.test_verify_endpoint import FORGED_SCORE
 
 
 def signers_file(consortium: ChainConsortium) -> str:
@@ -134,9 +135,6 @@ def test_endpoints_that_differ_are_reported(make_consortium: Callable[[], ChainC
     honest = consortium.anvil.rpc_url
     assert verify(consortium, task, honest, honest).ok
 
-    def without_the_last(request: dict[str, Any], result: Any) -> Any:
-        return result[:-1] if request["method"] == "eth_getLogs" else result
-
     def without_code(request: dict[str, Any], result: Any) -> Any:
         return "0x" if request["method"] == "eth_getCode" else result
 
@@ -145,12 +143,12 @@ def test_endpoints_that_differ_are_reported(make_consortium: Callable[[], ChainC
         assert wrong is not None
         assert wrong.fact == f"the code of Council at {url.removeprefix('http://')}"
         assert wrong.suspect is Suspect.ENDPOINT
-    with tampering_proxy(honest, without_the_last) as url:
+    with tampering_proxy(honest, FORGED_SCORE) as url:
         for urls in ((honest, url), (url, honest)):
             wrong = verify(consortium, task, *urls).wrong
             assert wrong is not None
             assert wrong.fact == f"what {urls[1].removeprefix('http://')} says"
-            assert "RoundClosed(task=" in wrong.expected + wrong.found
+            assert "Revealed(task=" in wrong.expected + wrong.found
             assert wrong.suspect is Suspect.ENDPOINT
 
 

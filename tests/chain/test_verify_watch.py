@@ -36,7 +36,8 @@ from tests.chain.provider import InjectedRpcError, Provider, running_provider, t
 from tests.chain.scripted_nodes import RoundScript
 from tests.chain.test_validators_document import DOCUMENT
 from tests.chain.test_verify import PINNED, changed, find_wrong_fact, read_facts
-from tests.chain.test_verify_endpoint import endpoint
+from tests.chain.test_verify_endpoint import FORGED_SCORE, endpoint
+from tests.chain.test_verify_gaps import load_balancer, without_logs
 
 TASK = 1
 NOW = int(time.time())
@@ -231,9 +232,6 @@ def test_lying_endpoint_cannot_undo_a_verified_round(consortium: ChainConsortium
     check(consortium)
     (verdict,) = verified()
 
-    def events_cut(request: dict[str, Any], result: Any) -> Any:
-        return result[:-10] if request["method"] == "eth_getLogs" else result
-
     def no_block(request: dict[str, Any], result: Any) -> Any:
         return None if request["params"] == [hex(verdict.block), False] else result
 
@@ -244,7 +242,7 @@ def test_lying_endpoint_cannot_undo_a_verified_round(consortium: ChainConsortium
     honest = consortium.anvil.rpc_url
     for lie, others, kind in (
         (no_block, [], "outage"),
-        (events_cut, [], "wrong"),
+        (FORGED_SCORE, [], "wrong"),
         (other_hash, [honest], "wrong"),
     ):
         with tampering_proxy(honest, lie) as url:
@@ -253,6 +251,15 @@ def test_lying_endpoint_cannot_undo_a_verified_round(consortium: ChainConsortium
     # A single endpoint can fake a reorganisation, but not silently.
     with tampering_proxy(honest, other_hash) as url:
         assert check(consortium, rpc_urls=[url]) == ["reorganisation", "ok"]
+
+
+def test_omitted_logs_are_an_outage_and_not_a_wrong_fact(consortium: ChainConsortium) -> None:
+    before = consortium.anvil.head()
+    play(consortium)
+    with tampering_proxy(consortium.anvil.rpc_url, without_logs([before + 4])) as url:
+        assert check(consortium, rpc_urls=[url]) == ["outage"]
+    with load_balancer(consortium.anvil.rpc_url, before, 0) as url:
+        assert (check(consortium, rpc_urls=[url]), len(verified())) == (["ok"], 2)
 
 
 def test_a_broken_spec_that_nobody_signed_accuses_no_node(consortium: ChainConsortium) -> None:

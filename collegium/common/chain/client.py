@@ -13,6 +13,7 @@ from collegium.common.chain.endpoint import MAX_RESPONSE_BYTES, Capability, Endp
 from collegium.common.chain.errors import (
     ChainError,
     ContractRevertError,
+    RpcMissingDataError,
     RpcRateLimitError,
     RpcRejectedError,
     RpcUnavailableError,
@@ -175,7 +176,7 @@ class Rpc:
         found = self.batch([("eth_getBlockByNumber", (hex(number), False)) for number in numbers])
         for number, header in zip(numbers, found, strict=True):
             if header is None:
-                raise ChainError(f"the RPC endpoint does not know block {number}")
+                raise RpcMissingDataError(f"the RPC endpoint does not know block {number}")
             if parse_quantity(parse_object(header, "block").get("number"), "number of a block") != number:
                 raise ChainError(f"the RPC endpoint returned a different block when asked for block {number}")
         return found

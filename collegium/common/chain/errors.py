@@ -34,6 +34,10 @@ class RpcRejectedError(ChainError):
     """The endpoint rejected the request, or the response is too large. A smaller request may succeed."""
 
 
+class RpcMissingDataError(ChainError):
+    """The endpoint lacks a block, its logs or its state, because it is pruned or lags behind."""
+
+
 class ContractRevertError(ChainError):
     """A contract call reverted. ``reason`` is the name of its custom error, if that is known."""
 

@@ -16,7 +16,7 @@ import typer
 
 from collegium.common.chain.client import Rpc
 from collegium.common.chain.errors import ChainError
-from collegium.common.chain.safe_web3 import compute_contract_address
+from collegium.common.chain.transactions import compute_contract_address
 from collegium.common.chain.values import parse_array, parse_bytes, parse_object, parse_quantity
 from collegium.common.cli.exit_codes import ExitCode
 from contracts.errors import ProtocolError

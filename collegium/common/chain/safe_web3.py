@@ -18,14 +18,12 @@ from eth_abi.codec import ABICodec
 from eth_abi.exceptions import DecodingError
 from eth_account import Account
 from eth_account.typed_transactions.typed_transaction import TypedTransaction
-from eth_typing import HexAddress, HexStr
 from hexbytes import HexBytes
 from web3 import Web3
 from web3.contract import Contract
 from web3.exceptions import Web3Exception
 from web3.providers import BaseProvider
-from web3.types import Nonce, RPCEndpoint, RPCResponse
-from web3.utils import get_create_address
+from web3.types import RPCEndpoint, RPCResponse
 
 from collegium.common.chain.client import Rpc
 from collegium.common.chain.values import parse_bytes, parse_quantity
@@ -36,7 +34,6 @@ __all__ = [
     "Contract",
     "Web3",
     "Web3Exception",
-    "compute_contract_address",
     "open_web3",
     "reprice_transaction",
 ]
@@ -126,11 +123,6 @@ def reprice_transaction(raw: bytes, max_wei: int, tip_wei: int) -> dict[str, Any
     fields = TypedTransaction.from_bytes(HexBytes(raw)).as_dict()
     unsigned = {name: value for name, value in fields.items() if name not in _SIGNATURE_FIELDS}
     return unsigned | {"maxFeePerGas": max_wei, "maxPriorityFeePerGas": tip_wei}
-
-
-def compute_contract_address(sender: str, nonce: int) -> str:
-    """Return the address of the contract that ``sender`` creates with the transaction at ``nonce``."""
-    return get_create_address(HexAddress(HexStr(sender)), Nonce(nonce))
 
 
 def _count_values(value: object) -> int:

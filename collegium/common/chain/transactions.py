@@ -2,7 +2,16 @@
 
 from dataclasses import dataclass
 
+import rlp
+from eth_utils.address import to_canonical_address, to_checksum_address
+from eth_utils.crypto import keccak
+
 DEFAULT_MAX_FEE_WEI = 500 * 10**9
+
+
+def compute_contract_address(sender: str, nonce: int) -> str:
+    """Return the address of the contract that ``sender`` creates with the transaction at ``nonce``."""
+    return to_checksum_address(keccak(rlp.encode([to_canonical_address(sender), nonce]))[-20:])
 
 
 @dataclass(frozen=True)

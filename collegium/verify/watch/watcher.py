@@ -15,7 +15,7 @@ from collegium.common.system.retry import backoff_delay_s
 from collegium.verify.artifact_source import ArtifactSource
 from collegium.verify.checks import verify_at
 from collegium.verify.command import time_limit
-from collegium.verify.comparison import Comparison, MismatchError
+from collegium.verify.comparison import MismatchError
 from collegium.verify.endpoints import CrossCheckedChain
 from collegium.verify.errors import NO_VERDICT_ERRORS, ArtifactSourceError
 from collegium.verify.signers import PinnedSigners
@@ -172,7 +172,7 @@ class Watcher:
         if self._last_agreed is not None:
             endpoints.reuse_history(self._last_agreed)
         cache = self._folder.cache
-        verdict = verify_at(endpoints, config.source, config.task, config.signers, Comparison(), cache)
+        verdict = verify_at(endpoints, config.source, config.task, config.signers, cache)
         # An endpoint may have left out a log, so any doubt makes the next check read all.
         self._last_agreed = endpoints if verdict.ok else None
         if verdict.wrong and (verdict.wrong.suspect, verdict.wrong.found) == (Suspect.STORE, MISSING):
