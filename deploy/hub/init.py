@@ -15,7 +15,7 @@ from collegium.common.cli.output import CommandError, bad_input, print_status
 from collegium.common.http.client import open_client
 from collegium.common.system.settings_file import read_values, require_known
 from collegium.common.system.setup import enable_unit, lock_setup_folder
-from contracts.protocol.deployment import Deployment
+from contracts.protocol.deployment import NO_BUILTIN_TREASURY, Deployment
 from contracts.protocol.governance_actions import MAX_MEMBERS
 from deploy.hub import certificates, steps
 from deploy.hub.builtin_chain.anvil import find_anvil
@@ -70,10 +70,10 @@ def initialise(
     settings = trust_ca_file(build_settings(values, config))
     _require_usable(settings, config, is_new=not config.exists())
     if settings.chain_port is not None and not settings.deployment_file.exists():
-        if existing is not None or (plan is not None and (plan.token or plan.randomness)):
-            raise bad_input(
-                "--deployment, --token and --randomness need the --rpc-url of their chain", "bad_usage"
-            )
+        if plan is not None and (plan.token or plan.test_token_holder):
+            raise bad_input(NO_BUILTIN_TREASURY, "bad_money")
+        if existing is not None or (plan is not None and plan.randomness):
+            raise bad_input("--deployment and --randomness need the --rpc-url of their chain", "bad_usage")
         find_anvil()
         if is_port_in_use(("127.0.0.1", settings.chain_port)):
             raise bad_input(f"port {settings.chain_port} is in use: set another chain_port", "bad_settings")

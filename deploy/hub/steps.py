@@ -229,7 +229,7 @@ def ensure_contracts(
             trial.unlink()
             with acting_as(find_service_user(settings)):
                 if settings.chain_port is not None and not journal_file(settings).exists():
-                    others = filter(None, (*plan.members, plan.helper, plan.test_token_holder))
+                    others = filter(None, (*plan.members, plan.helper))
                     create_chain(settings, (chain.read_relayer_address(settings), *others))
                     yield (
                         f"the built-in chain at {settings.public_url}/v1/rpc, with which all members trust "

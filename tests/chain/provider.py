@@ -203,7 +203,7 @@ class Provider:
             return self._error(request, -32000, str(error))
 
     def _apply_request_quirks(self, request: Json) -> Json:
-        quirks, method, parameters = self.quirks, request["method"], request["params"]
+        quirks, method, parameters = self.quirks, request["method"], request.get("params", [])
         if method in quirks.lacks:
             raise InjectedRpcError("Method not found")
         if any(isinstance(each, dict) and None in each.values() for each in parameters):
@@ -219,8 +219,9 @@ class Provider:
         if quirks.logs_require_address and "address" not in wanted:
             raise InjectedRpcError("Please specify an address in your request")
         if "blockHash" not in wanted:
-            if int(wanted["toBlock"], 16) - int(wanted["fromBlock"], 16) >= quirks.max_log_blocks:
-                raise InjectedRpcError(f"the range exceeds the limit of {quirks.max_log_blocks}")
+            limit = quirks.max_log_blocks
+            if limit < math.inf and int(wanted["toBlock"], 16) - int(wanted["fromBlock"], 16) >= limit:
+                raise InjectedRpcError(f"the range exceeds the limit of {limit}")
         elif quirks.block_hash_filter == "refused":
             raise InjectedRpcError("invalid filter")
         elif quirks.block_hash_filter == "ignored":

@@ -1,10 +1,12 @@
 """A hub without an external chain: rounds, crashes, hostile requests, backups and rewritten history."""
 
 import os
+import runpy
 import shutil
 import socket
 import ssl
 import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -18,6 +20,7 @@ import httpx
 import psutil
 import pytest
 from eth_account import Account
+from web3 import HTTPProvider, Web3
 
 from collegium.common.chain.client import Rpc
 from collegium.common.chain.errors import RpcRejectedError
@@ -26,10 +29,10 @@ from collegium.common.http.ca_bundle import CA_VARIABLE
 from collegium.common.machine.units import COLLEGIUM_PROGRAM
 from collegium.verify.checks import verify_task
 from collegium.verify.deployed import describe_wrong_contracts
-from contracts.protocol.deployment import BUILTIN_CHAIN_ID
+from collegium.verify.discovery import find_deployment
+from contracts.protocol.deployment import BUILTIN_CHAIN_ID, InvalidDeploymentError
 from contracts.protocol.invite import Invite
 from contracts.protocol.phase import Phase
-from contracts.protocol.signatures import derive_address
 from deploy.consortium.deployed.ports import reserve_port
 from deploy.hub.builtin_chain.gateway import MAX_REQUEST_BYTES, serve_chain
 from deploy.hub.builtin_chain.journal import open_chain
@@ -42,11 +45,15 @@ from deploy.node.setup import NodeOptions, set_up_node
 from orchestrator.chain.projection.lookups import chain_time_unix_s
 from orchestrator.composition import open_database
 from orchestrator.worker.loop import build_worker
-from tests.chain.anvil import RICH_KEYS, Anvil
-from tests.chain.consortium import COUNCIL_KEYS, MEMBERS, ChainConsortium
+from tests.chain.anvil import RICH_KEYS, Anvil, connect_external
+from tests.chain.consortium import COUNCIL_KEYS, MEMBERS, OUTSIDER, ChainConsortium
+from tests.chain.examples.test_check_round_web3 import SCRIPT
 from tests.chain.hub_folder import COUNCIL, HubFolder
+from tests.chain.provider import running_provider
+from tests.chain.test_validators_document import check_recipes, find_cast
 from tests.support.backup_keys import RECIPIENT, write_identity
 from tests.support.orchestrator_double_rig import ClockDouble
+from tests.support.paths import REPOSITORY
 from tests.support.programs import require_program
 from tests.support.waiting import until
 from tier_global.errors import ChainRewrittenError, ChainUnavailableError
@@ -68,9 +75,12 @@ def new_hub(tmp_path_factory: pytest.TempPathFactory) -> HubFolder:
     init = ("hub", "init", *options, *COUNCIL, f"--set=chain_port={port}")
     # The commands export their settings.
     with patch.dict(os.environ):
-        for wrong in ("--set=confirmations=1", f"--token={MEMBERS[0]}", "--rpc-url=http://elsewhere"):
+        for wrong in ("--set=confirmations=1", f"--randomness={MEMBERS[0]}", "--rpc-url=http://elsewhere"):
             hub.run_failing(2, *init, wrong)
-            assert not hub.config.exists()
+        for treasury in ("--token", "--test-token-holder"):
+            code, response = hub.invoke(*init, treasury, MEMBERS[0])
+            assert (code, response["error"]["code"]) == (2, "bad_money")
+        assert not hub.config.exists()
         hub.run(*init)
         assert hub.run(*init)["created"] == []
     return hub
@@ -113,10 +123,7 @@ def test_round_survives_a_kill_and_deadlines_pass_without_blocks(
         (listener,) = anvil.net_connections("tcp")
         host, port = tuple(listener.laddr)
         assert not any(accepts_connections((each, port)) for each in (host, "127.0.0.1"))
-        for nonce, key in enumerate(RICH_KEYS):
-            rpc.request(
-                "eth_sendRawTransaction", sign_transfer(nonce=nonce, to=derive_address(key), value=10**21)
-            )
+        connect_external(hub.anvil.rpc_url, COUNCIL_KEYS[0])
         consortium = ChainConsortium.deploy(hub.anvil, tmp_path)
         task = consortium.create_task()
         consortium.play_round(task)
@@ -141,6 +148,39 @@ def test_round_survives_a_kill_and_deadlines_pass_without_blocks(
         assert journal.read_bytes() == acknowledged
         consortium.close_phase(task)
         assert consortium.phase(task, 2).closed
+
+
+def test_validators_recipes_work_from_another_machine(hub: HubFolder, tmp_path: Path) -> None:
+    with ensure_chain_runs(hub.settings), running_provider(hub.anvil.rpc_url) as proxy:
+        # As nginx does. The gateway allows such a client less than the hub.
+        proxy.client.headers["X-Forwarded-For"] = "192.0.2.1"
+        consortium = ChainConsortium.deploy(connect_external(hub.anvil.rpc_url, COUNCIL_KEYS[0]), tmp_path)
+        number = consortium.play_round(task := consortium.create_task())
+        check_recipes(consortium, task, number, proxy.url)
+
+        found = find_deployment([proxy.url], consortium.deployment.council)
+        assert verify_task(proxy.url, consortium.artifacts.folder, found, task).ok
+
+        assert Web3(HTTPProvider(proxy.url)).is_connected()
+        (tmp_path / "deployment.json").write_bytes(found.to_json())
+        model = consortium.artifacts.path(consortium.views.round(task, number).aggregate_digest)
+        options = [f"--rpc-url={proxy.url}", f"--deployment={tmp_path}/deployment.json", f"--model={model}"]
+        options += [
+            f"--abi-folder={REPOSITORY}/contracts/evm/artifacts",
+            f"--task={task}",
+            f"--round={number}",
+        ]
+        with patch.object(sys, "argv", [str(SCRIPT), *options]):
+            runpy.run_path(str(SCRIPT), run_name="__main__")
+
+        send = ("send", OUTSIDER, "--value=7", f"--private-key={COUNCIL_KEYS[0]}", f"--rpc-url={proxy.url}")
+        subprocess.run([find_cast(), *send], check=True, timeout=60)
+        assert Rpc(proxy.url).request_int("eth_getBalance", OUTSIDER, "latest") == 7
+
+
+def test_no_treasury_is_deployed(hub: HubFolder, tmp_path: Path) -> None:
+    with ensure_chain_runs(hub.settings), pytest.raises(InvalidDeploymentError):
+        ChainConsortium.deploy(hub.anvil, tmp_path, collateral=0)
 
 
 def test_hub_keeps_time_while_the_chain_is_idle(hub: HubFolder) -> None:
@@ -173,6 +213,9 @@ def test_hostile_requests_change_nothing(hub: HubFolder) -> None:
         *((f"eth_send{kind}Transaction", {"from": MEMBERS[0]}) for kind in ("", "Unsigned")),
         ("eth_call", endless | {"gas": hex(1 << 60)}, "latest"),
         ("eth_call", {"to": MEMBERS[0]}, "latest", {}),
+        ("eth_call", {"to": MEMBERS[0]}, "latest", []),
+        ("eth_call", {"to": MEMBERS[0], "type": "0x7e", "mint": "0x1"}, "latest"),
+        ("eth_feeHistory", "0x1", "latest", [50] * 11),
         ("eth_getCode", '"]}{"method":"evm_mine"}'),
         *(("eth_sendRawTransaction", each) for each in transactions),
     ]
@@ -208,6 +251,12 @@ def test_proxy_serves_the_chain(hub: HubFolder, tmp_path: Path) -> None:
             request = {"method": "eth_call", "params": [call]}
             assert "error" in client.post(url, json=request, headers={"X-Forwarded-For": ""}).json()
             assert "result" in client.post(hub.anvil.rpc_url, json=request).json()
+
+        # The guide's variables make a validator's tools trust the hub's CA.
+        os.environ.update(dict.fromkeys(("SSL_CERT_FILE", "REQUESTS_CA_BUNDLE"), str(settings.ca_file)))
+        subprocess.run([find_cast(), "chain-id", f"--rpc-url={url}"], check=True, timeout=60)
+        assert Web3(HTTPProvider(url)).is_connected()
+        del os.environ["SSL_CERT_FILE"]
 
         # A node trusts the hub's CA for this endpoint, and for no other.
         os.environ.pop(CA_VARIABLE, None)

@@ -32,25 +32,31 @@ _READS = (
     *("eth_blockNumber", "eth_chainId", "eth_gasPrice", "eth_maxPriorityFeePerGas", "eth_getBalance"),
     *("eth_getBlockByHash", "eth_getBlockByNumber", "eth_getCode", "eth_getLogs"),
     *("eth_getTransactionByHash", "eth_getTransactionCount", "eth_getTransactionReceipt"),
+    *("eth_feeHistory", "net_version", "web3_clientVersion"),
 )
 # Legacy, EIP-2930 and EIP-1559. Anvil knows more types, such as unsigned deposits that mint currency.
 _TRANSACTION = re.compile(r"0x(01|02|f)[0-9a-f]+", re.IGNORECASE)
 # Not a creation or a precompile, with which a client chooses the code, and one call takes seconds.
-_ACCOUNT = re.compile(r"0x(?!0{32})[0-9a-fA-F]{40}")
+# Only ecrecover, with which validators check signatures, does the same work for any input.
+_ACCOUNT = re.compile(r"0x(0{39}1|(?!0{32})[0-9a-fA-F]{40})")
 
 _Word = Annotated[str, Field(pattern=r"^[0-9A-Za-z]+$")]
 _Words = Annotated[list[_Word], Field(max_length=100)] | _Word | None
-_Key = Literal[
-    "from", "to", "data", "input", "value", "gas", "address", "topics", "fromBlock", "toBlock", "blockHash"
-]
-_Object = dict[_Key, Annotated[list[_Words], Field(max_length=100)] | _Word | None]
+_CallKey = Literal["from", "to", "data", "input", "value", "gas", "chainId", "nonce"]
+_FeeKey = Literal["gasPrice", "maxFeePerGas", "maxPriorityFeePerGas"]
+_FilterKey = Literal["address", "topics", "fromBlock", "toBlock", "blockHash"]
+_Object = dict[_CallKey | _FeeKey | _FilterKey, Annotated[list[_Words], Field(max_length=100)] | _Word | None]
+_Percentiles = Annotated[list[Annotated[float, Field(ge=0, le=100)]], Field(max_length=10)]
 
 
 class _Request(BaseModel):
     id: int | str | None = None
     method: str
-    # The third parameter of a call would override the state.
-    params: Annotated[list[_Word | StrictBool | _Object], Field(max_length=2)] = []
+    # Only eth_feeHistory has three parameters. A call's third, an object, would override the state.
+    params: (
+        Annotated[list[_Word | StrictBool | _Object], Field(max_length=2)]
+        | tuple[_Word | int, _Word, _Percentiles | None]
+    ) = []
 
 
 _BODY: TypeAdapter[_Request | list[_Request]] = TypeAdapter(
@@ -105,7 +111,7 @@ def _forward(chain: _Chain, request: _Request, deadline_s: float, is_remote: boo
     if request.method in _CALLS:
         if isinstance(first, dict):
             if is_remote and not _ACCOUNT.fullmatch(str(first.get("to"))):
-                return build_error("only the hub may simulate a contract creation or call a precompile")
+                return build_error("only the hub may simulate a contract creation or call this precompile")
             gas = str(first.get("gas") or hex(BLOCK_GAS_LIMIT))
             if re.fullmatch(r"0x[0-9a-fA-F]{1,16}", gas) and int(gas, 16) <= BLOCK_GAS_LIMIT:
                 call = partial(_call, chain, first, request.params[1:])
