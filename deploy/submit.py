@@ -65,12 +65,13 @@ def submit(
         built, cost = _read_or_build(task, model_cache, out or Path(scratch), changes)
         if not built.spec.has_noisy_updates:
             print_status(f"warning: {WAIVER_NOTICE}")
+        tolerated, fault_tolerance = built.spec.assess_fault_tolerance(built.terms)
         if hub is not None and template:
             built.upload(hub)
             stored = hub.put_task_template(built.spec.digest)
             return CommandResult(stored.model_dump(mode="json"), f"added the template {built.spec.digest}")
         if hub is not None:
-            print_status(built.terms.describe_fault_tolerance())
+            print_status(fault_tolerance)
             return action_result(hub, built.submit(hub, name), wait_s)
     lines = [f"wrote the task to {out}" if out else "the task is valid", f"digest {built.spec.digest}"]
     if cost:
@@ -81,11 +82,11 @@ def submit(
             f"on a CPU, it needs up to about {gb['step_cpu_memory']} and "
             f"{cost['step_core_seconds']:.0f} core-seconds",
         ]
-    lines.append(built.terms.describe_fault_tolerance())
+    lines.append(fault_tolerance)
     result = {
         "digest": built.spec.digest,
         "terms": built.terms.model_dump(),
-        "tolerated_dishonest": built.terms.tolerated_dishonest,
+        "tolerated_dishonest": tolerated,
         **cost,
     }
     return CommandResult(result, "\n".join(lines))

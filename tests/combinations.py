@@ -102,7 +102,7 @@ def run_combination(name: str, folder: Path) -> dict[str, Any]:
     network = _create_network(name, folder)
     with _reproducible_sites():
         network.train()
-        vote = network.evaluate(trained=network.trained).losses_nats
+        vote = network.evaluate(trained=network.trained).losses_nats if network.spec.has_scores else {}
     return {
         "spec": network.spec.digest,
         "adapter": sha256_digest(network.trained.read_bytes()),

@@ -14,13 +14,13 @@ from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError,
 
 from collegium.common.cli.exit_codes import ExitCode
 from contracts.aggregation.spec import MAX_CONTRIBUTIONS
+from contracts.api.rounds import ProbeMetric
 from contracts.api.statistics import DatasetStatistics
 from contracts.api.status import SiteHeartbeat
 from contracts.digests import Digest
 from contracts.job import Job, JobKind, ResultDestination
 from contracts.protocol.terms import MAX_ROUNDS
 from contracts.task import TaskSpec
-from contracts.task.probes import ProbeMetric
 from contracts.task.recipe import Recipe, list_proposals
 from contracts.validation.statistics import ValidationStatistics
 from tier_local.common.devices import DeviceType

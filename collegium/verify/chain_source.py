@@ -282,6 +282,7 @@ class ChainSource:
             **{ViewCall("Registry", "nodeOf", (each.node,)): NodeView for each in admitted},
             **{ViewCall("Registry", "ownerOf", (each.group,)): str for each in admitted},
             **{ViewCall("Registry", "payeeOf", (each.group,)): str for each in admitted},
+            **{ViewCall("Registry", "payWeightOf", (each.group,)): int for each in admitted},
             **{ViewCall("Rounds", "pointsOf", (task, each.group)): int for each in admitted},
         }
         treasury = self._deployment.treasury

@@ -175,6 +175,8 @@ def verify_facts(
         facts_unchecked=len(compare.notes),
         rounds=replay.rounds,
         unconfirmed_rounds=replay.unconfirmed_rounds,
+        early_ends=replay.early_ends,
+        withheld=replay.withheld,
         work_evidence=None if wrong else replay.work_evidence,
         checkpoints=task.checkpoints,
         discarded_rounds=task.discarded_rounds,

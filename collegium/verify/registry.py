@@ -13,9 +13,11 @@ from contracts.protocol.events import (
     NodeDismissed,
     OwnerChanged,
     PayeeChanged,
+    PayWeightSet,
     SignerRotated,
 )
-from contracts.protocol.governance_actions import Admit
+from contracts.protocol.governance_actions import Admit, SetPayWeight
+from contracts.protocol.settlement import DEFAULT_WEIGHT_PERCENT
 from contracts.protocol.views import NodeView
 
 
@@ -34,6 +36,7 @@ class RegistryChecks:
         self.payees: dict[int, str] = {}
         """The account that each group's pay goes to."""
         self.nodes: dict[str, NodeView] = {}
+        self._weights_percent: dict[int, int] = {}
         self._consents: dict[tuple[str, str], ConsentGiven] = {}
         """Unused consents, by owner and joining node."""
         self._log = log
@@ -81,6 +84,15 @@ class RegistryChecks:
         self.nodes[node] = replace(self.node(node), admitted=False)
         self._log.expect(NodeDismissed(node))
 
+    def set_weight(self, call: SetPayWeight) -> None:
+        """Replay the council's choice of a group's pay weight."""
+        self._weights_percent[call.group] = call.weight_percent
+        self._log.expect(PayWeightSet(call.group, call.weight_percent))
+
+    def get_weight(self, node: str) -> int:
+        """Return the pay weight of a node's group, in percent."""
+        return self._weights_percent.get(self.node(node).group, DEFAULT_WEIGHT_PERCENT)
+
     def rotate(self, event: SignerRotated) -> None:
         """Replay the rotation of a node's signing key, and check that the node's own account signed it."""
         self.nodes[event.node] = replace(self.node(event.node), signer=event.signer)
@@ -124,7 +136,7 @@ class RegistryChecks:
     def expected_views(self) -> dict[ViewCall, object]:
         """Return what the Registry contract must report, for the caller to compare with the chain.
 
-        That is each node's registration, and the owner and payout account of each group of nodes.
+        That is each node's registration, and each group's owner, pay weight and payout account.
 
         Each key is a call of a read-only Solidity function (a *view*). Its value is the result that the call
         must have, as recomputed from the chain's events.
@@ -132,5 +144,9 @@ class RegistryChecks:
         return {
             **{ViewCall("Registry", "nodeOf", (node,)): view for node, view in self.nodes.items()},
             **{ViewCall("Registry", "ownerOf", (group,)): owner for group, owner in self.owners.items()},
+            **{
+                ViewCall("Registry", "payWeightOf", (each.group,)): self.get_weight(node)
+                for node, each in self.nodes.items()
+            },
             **{ViewCall("Registry", "payeeOf", (group,)): payee for group, payee in self.payees.items()},
         }

@@ -90,6 +90,13 @@ def _print_result(verdict: Verdict, console: Console) -> None:
         _print_line(console, "the model after each final round, by its file's SHA-256:")
     for number, digest in models.items():
         _print_line(console, f"{number:>5}  {digest.removeprefix('0x')}")
+    for end in verdict.early_ends:
+        ended = f"round {end.round}: the hub ended {end.phase} {end.seconds_left} s early"
+        _print_line(console, f"{ended}, without {len(end.absent)} of the nodes", "yellow")
+        for node in end.absent:
+            _print_line(console, f"       {node}", "yellow")
+    for group, reason in verdict.withheld.items():
+        _print_line(console, f"the council withholds the points of group {group}: {reason}", "yellow")
     if verdict.work_evidence:
         _print_work_evidence(verdict.work_evidence, console)
     for note in verdict.notes:

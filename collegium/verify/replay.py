@@ -18,14 +18,16 @@ from collegium.verify.signed import SignatureChecks
 from collegium.verify.signers import PinnedSigners
 from collegium.verify.task import TaskChecks
 from collegium.verify.treasury import Booking, TreasuryChecks
-from collegium.verify.verdict import Suspect
+from collegium.verify.verdict import EarlyEnd, Suspect
 from contracts.api.tasks import WorkEvidence
 from contracts.protocol import governance_actions
 from contracts.protocol.events import (
     ActionExecuted,
     Approved,
     ContractEvent,
+    DeadlineKept,
     Drawn,
+    EarlyEndAnnounced,
     GroupEvent,
     PhaseChanged,
     PhaseEndedEarly,
@@ -90,6 +92,16 @@ class Replay:
         return tuple(self._task.unconfirmed_rounds) if self._task else ()
 
     @property
+    def early_ends(self) -> tuple[EarlyEnd, ...]:
+        """The phases that the hub has ended before their deadline."""
+        return tuple(self._task.early_ends) if self._task else ()
+
+    @property
+    def withheld(self) -> dict[int, str]:
+        """The council's reason for each group whose points it withholds."""
+        return self._task.withheld if self._task else {}
+
+    @property
     def work_evidence(self) -> WorkEvidence | None:
         """The evidence of new work in the rounds verified so far."""
         return self._artifacts.work_evidence if self._artifacts else None
@@ -134,6 +146,8 @@ class Replay:
                 self._request(event)
             case Drawn() | Tallied() | PhaseChanged() | PhaseEndedEarly():
                 self._require_task().advance(event.round)
+            case EarlyEndAnnounced() | DeadlineKept():
+                self._require_task().apply_notice(event)
             case TaskEnded():
                 self._require_task().expire()
             case _ if isinstance(event, GroupEvent):
@@ -157,10 +171,14 @@ class Replay:
                 self._registry.admit(call)
             case governance_actions.Dismiss():
                 self._registry.dismiss(call.node)
+            case governance_actions.SetPayWeight():
+                self._registry.set_weight(call)
             case governance_actions.CreateTask():
                 self._create(call.terms)
             case governance_actions.VoidRound():
                 self._require_task().void(call.round)
+            case governance_actions.WithholdPoints():
+                self._require_task().withhold(call)
             case governance_actions.Waive():
                 self._require_treasury().waive(call)
             case _:

@@ -1,7 +1,8 @@
 """Replays one round from its nodes' messages and computes the view that the Lens contract must report."""
 
+import math
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
 
@@ -11,14 +12,16 @@ from collegium.verify.event_log import EventLog
 from collegium.verify.facts import TaskFacts
 from collegium.verify.seeds import expected_seed, is_seed_missed
 from collegium.verify.signed import SignatureChecks
-from collegium.verify.verdict import Suspect
+from collegium.verify.verdict import EarlyEnd, Suspect
 from contracts.digests import ZERO_DIGEST
 from contracts.errors import InvalidMessageError
 from contracts.protocol import settlement
 from contracts.protocol.events import (
     Attested,
     Committed,
+    DeadlineKept,
     Drawn,
+    EarlyEndAnnounced,
     Opened,
     PhaseChanged,
     PhaseEndedEarly,
@@ -56,6 +59,7 @@ class RoundChecks:
         artifacts: Checks adapters and recomputes the aggregate.
         signatures: Checks the nodes' signatures.
         compare: Collects the compared facts.
+        get_weight: Returns a node's current pay weight, in percent.
     """
 
     def __init__(
@@ -67,6 +71,7 @@ class RoundChecks:
         artifacts: ArtifactChecks,
         signatures: SignatureChecks,
         compare: Comparison,
+        get_weight: Callable[[str], int],
     ) -> None:
         self._task, self._number = request.task, request.round
         self._terms = terms
@@ -77,7 +82,9 @@ class RoundChecks:
         self._compare = compare
         self._proven: dict[Phase, set[str]] = {phase: set() for phase in _MESSAGES}
         self._has_unproven = False
-        self._ended_early: set[Phase] = set()
+        self._get_weight = get_weight
+        self._earliest_ends_unix_s: dict[Phase, int] = {}
+        self.early_ends: dict[Phase, EarlyEnd] = {}
         self.depends_on_missing_attestations = False
         """Whether missing or unverified attestations could have changed the round's model."""
         self.view = RoundView(
@@ -137,7 +144,7 @@ class RoundChecks:
         phase, name = next((phase, name) for phase, (kind, name) in _MESSAGES.items() if kind is type(event))
         self._assert_equal(f"the round of the {name}", self._number, event.round, node)
         self._assert_equal(f"the phase of the {name}", view.phase, phase, node)
-        is_awaited = node in self._awaited() and self._log.now_unix_s <= view.deadline_unix_s
+        is_awaited = node in self.view.awaited and self._log.now_unix_s <= view.deadline_unix_s
         self._assert_equal(f"whether the round waits for the {name}", True, is_awaited, node)
         if not isinstance(event, Opened | Revealed):
             if self._signatures.check_message(event, signer, context=view.context):
@@ -192,26 +199,25 @@ class RoundChecks:
         votes = tuple(new if each.node == new.node else each for each in self.view.votes)
         self.view = replace(self.view, votes=votes)
 
-    def _submitted(self, phase: Phase) -> Collection[str]:
-        view = self.view
-        opened = [each.node for each in view.proposals]
-        return {
-            Phase.TRAINING: [each.node for each in view.seals] + opened,
-            Phase.OPENING: opened,
-            Phase.COMMITTING: [each.node for each in view.votes if each.committed],
-            Phase.REVEALING: [each.node for each in view.votes if each.revealed],
-            Phase.ATTESTING: [each.node for each in view.attestations if each.attested],
-        }[phase]
-
-    def _awaited(self) -> tuple[str, ...]:
-        phase = self.view.phase
-        if phase in (Phase.OPENING, Phase.REVEALING):
-            expected = self._submitted(Phase(phase - 1))
-        else:
-            expected = self.view.proposers if phase is Phase.TRAINING else self.view.voters
-        return settlement.sort_addresses({*expected} - {*self._submitted(phase)})
-
     # Phase transitions
+
+    def announce(self) -> None:
+        """Replay the announcement of an early end of the current phase."""
+        view, now_unix_s = self.view, self._log.now_unix_s
+        is_open = view.phase in _MESSAGES and now_unix_s <= view.deadline_unix_s
+        is_first = view.phase not in self._earliest_ends_unix_s
+        self._compare.require("an early end may be announced", is_open and is_first, self._number)
+        end_unix_s = self._earliest_ends_unix_s[view.phase] = now_unix_s + settlement.GRACE_PERIOD_S
+        self._log.expect(EarlyEndAnnounced(self._task, self._number, view.phase, end_unix_s))
+
+    def keep_deadline(self, node: str) -> None:
+        """Replay a node's cancellation of an announced early end."""
+        view, after_deadline_unix_s = self.view, self.view.deadline_unix_s + 1
+        is_announced = self._earliest_ends_unix_s.get(view.phase, math.inf) <= view.deadline_unix_s
+        may_keep = is_announced and node in view.awaited and self._log.now_unix_s <= view.deadline_unix_s
+        self._compare.require("the node may keep its deadline", may_keep, self._number)
+        self._earliest_ends_unix_s[view.phase] = after_deadline_unix_s
+        self._log.expect(DeadlineKept(self._task, self._number, view.phase, node))
 
     def advance(self) -> None:
         """Replay the end of the current phase: move ``view`` to the next phase, or close the round.
@@ -236,7 +242,7 @@ class RoundChecks:
             self._check_early_end(is_late=is_late)
         elif not is_late:
             fact = f"the nodes whose {_MESSAGES[view.phase][1]} is missing when the phase ends early"
-            self._assert_equal(fact, (), self._awaited())
+            self._assert_equal(fact, (), self.view.awaited)
         if view.phase is Phase.ATTESTING:
             self._end_attesting()
         elif not self._has_quorum():
@@ -265,13 +271,21 @@ class RoundChecks:
         view = self.view
         self._log.expect(PhaseEndedEarly(self._task, self._number, view.phase))
         drawn = view.proposers if view.phase <= Phase.OPENING else view.voters
-        remaining = len(view.seats) - len(drawn) + len(self._submitted(view.phase))
+        remaining = len(view.seats) - len(drawn) + len(self.view.list_senders(view.phase))
         self._compare.require("enough seats remain", remaining >= self._terms.min_seats, self._number)
         self._compare.require("an early end precedes the deadline", not is_late, self._number)
-        self._ended_early.add(view.phase)
+        now_unix_s = self._log.now_unix_s
+        is_announced = self._earliest_ends_unix_s.get(view.phase, math.inf) <= now_unix_s
+        self._compare.require("an early end follows its grace period", is_announced, self._number)
+        self.early_ends[view.phase] = EarlyEnd(
+            round=self._number,
+            phase=view.phase.label,
+            seconds_left=view.deadline_unix_s - now_unix_s,
+            absent=self.view.awaited,
+        )
 
     def _has_quorum(self) -> bool:
-        view, count = self.view, len(self._submitted(self.view.phase))
+        view, count = self.view, len(self.view.list_senders(self.view.phase))
         if view.phase >= Phase.COMMITTING:
             return settlement.is_majority(count, len(view.voters))
         return count >= settlement.proposal_quorum(len(view.proposers), len(view.seats))
@@ -304,7 +318,7 @@ class RoundChecks:
         self._enter(Phase.TRAINING, context, terms.training_s)
 
     def _tally(self) -> None:
-        view, nodes = self.view, tuple(self._submitted(Phase.OPENING))
+        view, nodes = self.view, tuple(self.view.list_senders(Phase.OPENING))
         tallies = settlement.tally(nodes, view.voters, self._reveals(), self._terms.tolerance_micronats)
         standings = tuple(each.standing for each in tallies)
         effects = tuple(each.effect_micronats for each in tallies)
@@ -335,7 +349,9 @@ class RoundChecks:
             rounds = self._facts.rounds
             voided = {each.aggregate_digest for each in rounds.values() if each.is_voided}
             shown = rounds[self._number]
-            if not (shown.is_voided if shown.phase is Phase.FINAL else self.view.parent_digest in voided):
+            if not (
+                shown.is_voided or (shown.phase is not Phase.FINAL and self.view.parent_digest in voided)
+            ):
                 raise
             self._compare.note_unchecked(f"work that the council has voided: {found.wrong.message}")
 
@@ -362,7 +378,9 @@ class RoundChecks:
             if n in self._proven[Phase.ATTESTING] or not self._signatures.pinned.pins
         ]
         counts = Counter(digest for digest, _ in proven)
-        phase, aggregate_digest = settlement.decide_outcome(reported.values(), voters)
+        phase, aggregate_digest = settlement.decide_outcome(
+            reported.values(), voters, is_ended_early=Phase.ATTESTING in self.early_ends
+        )
         if aggregate_digest is not None and not settlement.is_majority(counts[aggregate_digest], voters):
             raise build_mismatch(
                 "the number of proven attestations of the model",
@@ -393,22 +411,29 @@ class RoundChecks:
         return [AcceptedAdapter(p.node, p.adapter_digest) for p in self.view.proposals if p.accepted]
 
     def _settle(self, phase: Phase) -> None:
-        view, opened = self.view, self._submitted(Phase.OPENING)
-        if view.phase in self._ended_early:
+        view, opened = self.view, self.view.list_senders(Phase.OPENING)
+        if view.phase in self.early_ends:
             self._compare.require("an early end avoids an abort", phase is not Phase.ABORTED, self._number)
-        tolerance_micronats = self._terms.tolerance_micronats
-        votes = settlement.Votes(view.proposers, view.voters, opened, self._reveals(), tolerance_micronats)
-        points = settlement.compute_points(votes) if phase is Phase.FINAL else {}
+        votes = settlement.Votes(
+            view.proposers,
+            view.voters,
+            opened,
+            self._reveals(),
+            self._terms.tolerance_micronats,
+            {each.node: each.aggregate_digest for each in view.attestations if each.attested},
+            {node: self._get_weight(node) for node in view.seats},
+        )
+        points = {} if phase is Phase.ABORTED else settlement.compute_points(votes)
         faults = settlement.find_faults(
             last_phase=view.phase,
             proposers=view.proposers,
             voters=view.voters,
-            sealed=self._submitted(Phase.TRAINING),
+            sealed=self.view.list_senders(Phase.TRAINING),
             opened=opened,
-            committed=self._submitted(Phase.COMMITTING),
-            revealed=self._submitted(Phase.REVEALING),
+            committed=self.view.list_senders(Phase.COMMITTING),
+            revealed=self.view.list_senders(Phase.REVEALING),
             tallies=(ProposalTally(p.node, p.standing, p.effect_micronats) for p in view.proposals),
-            ended_early=self._ended_early,
+            ended_early=self.early_ends,
         )
         model = view.aggregate_digest if phase is Phase.FINAL else view.parent_digest
         self._close(phase, settlement.build_results(points, faults), model)

@@ -13,9 +13,13 @@ from collegium.verify.registry import RegistryChecks
 from collegium.verify.rounds import MessageEvent, RoundChecks
 from collegium.verify.seeds import expected_seed_block
 from collegium.verify.signed import SignatureChecks
+from collegium.verify.verdict import EarlyEnd
 from contracts.protocol import settlement
 from contracts.protocol.events import (
     Approved,
+    DeadlineKept,
+    EarlyEndAnnounced,
+    PointsWithheld,
     Revoked,
     RoundRequested,
     RoundVoided,
@@ -25,7 +29,7 @@ from contracts.protocol.events import (
     TaskPauseChanged,
     TaskStoppedEarly,
 )
-from contracts.protocol.governance_actions import Cancel, Pause, Unpause
+from contracts.protocol.governance_actions import Cancel, Pause, Unpause, WithholdPoints
 from contracts.protocol.phase import Phase
 from contracts.protocol.terms import MAX_IDLE_S, Terms
 from contracts.protocol.views import RoundView, TaskView
@@ -62,8 +66,12 @@ class TaskChecks:
         self.open_round: RoundChecks | None = None
         self.unconfirmed_rounds: list[int] = []
         self.has_proven_approval = False
-        self.points: Counter[int] = Counter()
-        """Each group's point balance, by group number."""
+        self.early_ends: list[EarlyEnd] = []
+        self.withheld: dict[int, str] = {}
+        """The council's reason for each group whose points it withholds."""
+        self.paid_rounds = terms.rounds
+        """The number of rounds that share the pool."""
+        self._balances: Counter[int] = Counter()
         self._number = facts.task
         self._facts = facts
         self._log = log
@@ -74,6 +82,11 @@ class TaskChecks:
         self._compare = compare
         self._aborts_in_a_row = 0
         self._idle_since_unix_s = max(log.now_unix_s, terms.not_before_unix_s)
+
+    @property
+    def points(self) -> Counter[int]:
+        """Each group's balance by its number, unless it is withheld."""
+        return Counter({group: each for group, each in self._balances.items() if group not in self.withheld})
 
     @property
     def earned(self) -> int:
@@ -129,7 +142,14 @@ class TaskChecks:
         log.expect(request)
         self._compare.require("the seats are enough", len(seats) >= terms.min_seats, number)
         self.open_round = RoundChecks(
-            request, terms, self._facts, log, self._read_spec(), self._signatures, self._compare
+            request,
+            terms,
+            self._facts,
+            log,
+            self._read_spec(),
+            self._signatures,
+            self._compare,
+            self._registry.get_weight,
         )
         self.view = replace(view, rounds_requested=number)
 
@@ -139,6 +159,13 @@ class TaskChecks:
         checks.apply_message(event, self._registry.node(event.node).signer)
         if self.unconfirmed_rounds and checks.confirms_parent:
             self.unconfirmed_rounds.clear()
+
+    def apply_notice(self, event: EarlyEndAnnounced | DeadlineKept) -> None:
+        """Check the announcement of an early end, or its cancellation, and apply it to the open round."""
+        if isinstance(event, DeadlineKept):
+            self._require_open(event.round).keep_deadline(event.node)
+        else:
+            self._require_open(event.round).announce()
 
     # Calls that anyone may make
 
@@ -158,7 +185,10 @@ class TaskChecks:
         if self._is_idle() and is_aborted and is_blameless and isinstance(self._log.peek(3), TaskEnded):
             self.expire()
             return
+        phase = checks.view.phase
         checks.advance()
+        if phase in checks.early_ends:
+            self.early_ends.append(checks.early_ends[phase])
         if checks.view.phase.closed:
             self._aborts_in_a_row += 1
             self._close(checks)
@@ -199,27 +229,42 @@ class TaskChecks:
                     self._end()
 
     def void(self, number: int) -> None:
-        """Replay the council's decision to void round ``number`` and the final rounds that were built on it.
+        """Replay the council's decision to void round ``number`` and all later rounds that were played.
 
         Their points are taken back, the round's parent is restored, and an open round is aborted.
 
         Raises:
-            MismatchError: The round is not final or already voided, its appeal period is over, or the chain's
+            MismatchError: The round is aborted or already voided, its appeal period is over, or the chain's
                 next event differs.
         """
         self._compare.require("a round that is voided is closed", number <= len(self.rounds), number)
         view = self.rounds[number - 1]
         is_in_time = self._log.now_unix_s < view.closed_unix_s + self.view.terms.appeal_s
-        may_void = view.phase is Phase.FINAL and not view.is_voided and is_in_time
+        may_void = view.phase is not Phase.ABORTED and not view.is_voided and is_in_time
         self._compare.require("the round may be voided", may_void, number)
         self.view = replace(self.view, parent_digest=view.parent_digest, stagnant_rounds=0)
         for later in range(len(self.rounds), number - 1, -1):
             view = self.rounds[later - 1]
-            if view.phase is Phase.FINAL and not view.is_voided:
+            if view.phase is not Phase.ABORTED and not view.is_voided:
                 self.rounds[later - 1] = replace(view, is_voided=True)
                 self._credit(view, -1)
                 self._log.expect(RoundVoided(self._number, later))
         self._abort()
+
+    def withhold(self, call: WithholdPoints) -> None:
+        """Replay the council's decision to withhold a group's points, or to release them.
+
+        Raises:
+            MismatchError: The appeal period after the task is over, or the chain's next event differs.
+        """
+        is_late = (
+            self.view.is_over and self._log.now_unix_s >= self.view.ended_unix_s + self.view.terms.appeal_s
+        )
+        self._compare.require("points are withheld or released before they are due", not is_late)
+        self.withheld.pop(call.group, None)
+        if call.is_withheld:
+            self.withheld[call.group] = call.reason
+        self._log.expect(PointsWithheld(self._number, call.group, call.is_withheld, call.reason))
 
     # Final checks
 
@@ -294,12 +339,13 @@ class TaskChecks:
         if self.view.is_cancelled or self.view.rounds_played == self.view.terms.rounds:
             self._end()
         elif self.view.terms.stops_early(self.view.stagnant_rounds):
+            self.paid_rounds = self.view.rounds_played
             self._log.expect(TaskStoppedEarly(self._number))
             self._end()
 
     def _credit(self, view: RoundView, sign: int) -> None:
         for result in view.results:
-            self.points[self._registry.node(result.node).group] += sign * result.points
+            self._balances[self._registry.node(result.node).group] += sign * result.points
 
     def _set_paused(self, is_paused: bool) -> None:
         self.view = replace(self.view, is_paused=is_paused)

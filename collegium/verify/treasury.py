@@ -162,13 +162,12 @@ class TreasuryChecks:
         if group in self._claimed or not self._is_due():
             return 0
         return settlement.compute_payout(
-            self._funded.total(), self._task.view.terms.rounds, self._task.points[group]
+            self._funded.total(), self._task.paid_rounds, self._task.points[group]
         )
 
     def _refundable(self, funder: str) -> int:
         if funder in self._refunded or not self._is_due():
             return 0
-        rounds = self._task.view.terms.rounds
         return settlement.compute_refund(
-            self._funded.total(), rounds, self._task.earned, self._funded[funder]
+            self._funded.total(), self._task.paid_rounds, self._task.earned, self._funded[funder]
         )

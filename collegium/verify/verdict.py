@@ -92,6 +92,15 @@ class Checkpoint(_Part):
     model_digest: Digest
 
 
+class EarlyEnd(_Part):
+    """A phase that the hub ended before its deadline, and the nodes whose messages it went without."""
+
+    round: int
+    phase: str
+    seconds_left: int
+    absent: tuple[str, ...]
+
+
 class AuditLogFacts(_Part):
     """The number of rows in a bundle's audit log, and how many of them match on-chain anchors."""
 
@@ -135,6 +144,9 @@ class Verdict(_Part):
     """The rounds whose model the council has voided. Such a model may be wrong."""
     unconfirmed_rounds: tuple[int, ...] = ()
     """The rounds that may have ended with another model if all queried endpoints hide attestations."""
+    early_ends: tuple[EarlyEnd, ...] = ()
+    withheld: dict[int, str] = {}
+    """The council's reason for each group whose points it withholds."""
     work_evidence: WorkEvidence | None = None
     """The evidence of new work, if a round has closed and nothing is wrong. It never affects ``ok``."""
     checkpoints: tuple[Checkpoint, ...] = ()

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from contracts.adapter.manifest import FloatArray, NamedTensor, Tensors
 from contracts.adapter.slices import get_layout, join_slices, require_ieee_arithmetic
 from contracts.aggregation import inner_products
-from contracts.aggregation.blocks import map_slices
+from contracts.aggregation.blocks import Float64Array, map_slices
 from contracts.aggregation.closest_majority import closest_majority
 from contracts.aggregation.geometric_median import geometric_median
 from contracts.aggregation.inner_products import ordered_sum
@@ -135,7 +135,7 @@ def interpolate_slices(
 
 def compute_gram_matrix(
     rule: AggregationRule, adapters_N: Sequence[Tensors], parent: Tensors
-) -> inner_products.Float64Array:
+) -> Float64Array:
     """Return the (N, N) inner products of the adapters' updates, in the space of ``rule``."""
     if rule.space == "factors":
         return inner_products.factor_gram_matrix(adapters_N, parent)

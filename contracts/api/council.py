@@ -11,11 +11,15 @@ GovernanceActionStatus = Literal["waiting", "sending", "executed", "refused", "e
 
 
 class CouncilResponse(ResponseModel):
-    """The council. A governance action needs `threshold` signatures; the `helper` drives the rounds."""
+    """The council. A governance action needs `threshold` signatures; the `helper` drives the rounds.
+
+    `pay_weights_percent` has the weights that it has set, by group. Every other group has 100.
+    """
 
     members: tuple[AddressText, ...]
     threshold: int
     helper: AddressText | None
+    pay_weights_percent: dict[int, int]
 
 
 class GovernanceActionResponse(ResponseModel):

@@ -229,8 +229,8 @@ class Offer(LifecycleModel):
     """A task as a node presents it to its hospitals.
 
     `task` is null while the spec is a template, for which they are only asked for counts. `rounds` are those
-    of the terms. `round` is the latest one, or 0 until the node has signed. A task that the network has
-    refused `is_over` too.
+    of the terms. `round` is the latest one, or 0 if the node has no seat in it. A task that the network
+    has refused `is_over` too.
     """
 
     spec_digest: Digest
@@ -363,7 +363,7 @@ def derive_state(decision: Decision, *, is_in_round: bool, is_over: bool) -> Lif
 
     Args:
         decision: What the party reported.
-        is_in_round: Whether its network has signed, and the task has had its first round.
+        is_in_round: Whether its network has a seat in the task's latest round.
         is_over: Whether the task has ended. A refusal stays visible.
     """
     if decision == "refused":

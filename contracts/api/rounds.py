@@ -2,13 +2,20 @@
 
 from typing import Annotated, Literal
 
-from pydantic import BeforeValidator, Field, PlainSerializer, WithJsonSchema
+from pydantic import (
+    BaseModel,
+    BeforeValidator,
+    ConfigDict,
+    Field,
+    FiniteFloat,
+    PlainSerializer,
+    WithJsonSchema,
+)
 
 from contracts.api.base import AddressText, ResponseModel
 from contracts.api.ledger import FaultResponse, PointsResponse
 from contracts.digests import Digest
 from contracts.protocol.phase import Phase
-from contracts.task.probes import ProbeMetric
 
 StandingName = Literal["unscored", "refused", "accepted", "broken", "undecided"]
 _PHASES = {phase.label: phase for phase in Phase}
@@ -95,6 +102,20 @@ class GrantResponse(ResponseModel):
     """A token that lets a drawn node download a round's artifacts and, as a proposer, upload its own."""
 
     secret: str = Field(repr=False)
+
+
+class ProbeMetric(BaseModel):
+    """A model's main metric on the probe records, such as `auroc` or `accuracy`, with its 95% interval."""
+
+    model_config = ConfigDict(frozen=True, extra="forbid")
+
+    name: Annotated[str, Field(pattern=r"^\w{1,64}$")]
+    value: FiniteFloat
+    low: FiniteFloat
+    high: FiniteFloat
+
+    def __str__(self) -> str:
+        return f"{self.name} {self.value:.3f} [{self.low:.3f}, {self.high:.3f}]"
 
 
 class RoundResponse(ResponseModel):

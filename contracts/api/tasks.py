@@ -43,6 +43,8 @@ class TaskResponse(ResponseModel):
     the council voids it, the hub runs no round of the task, and `parent_digest` must not be used.
 
     `is_stopped_early` is true if the task has finished because its rounds no longer improved the model.
+    Its pool is shared by `paid_rounds` rounds. `withheld` has the council's reason for each group whose
+    points it withholds; they count as 0.
 
     `work_evidence` follows the closed rounds with a delay, and is null until the hub has read the first one.
     """
@@ -66,6 +68,8 @@ class TaskResponse(ResponseModel):
     open_round: int | None
     approved: tuple[str, ...]
     points: dict[int, int]
+    withheld: dict[int, str]
+    paid_rounds: int
     treasury: TreasuryResponse | None
     work_evidence: WorkEvidence | None = None
 

@@ -13,7 +13,7 @@ from pydantic import BaseModel, ConfigDict, Field
 
 from contracts.errors import ProtocolError
 
-CONTRACT_VERSION = 4
+CONTRACT_VERSION = 5
 """The version of the committed contracts. Any change of their bytecode needs a new one."""
 
 ContractName = Literal[

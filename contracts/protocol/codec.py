@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import fields, is_dataclass
 from enum import IntEnum
 from functools import cache, lru_cache
-from typing import Any, get_args, get_origin, get_type_hints
+from typing import Any, NewType, get_args, get_origin, get_type_hints
 
 from eth_abi.abi import encode
 from eth_abi.exceptions import DecodingError
@@ -18,24 +18,28 @@ from pydantic import BaseModel
 DECODING_ERRORS = (DecodingError, OverflowError, ValueError, TypeError)
 """The exceptions that eth-abi and ``from_abi_value`` raise for malformed data."""
 
+SolidityString = NewType("SolidityString", str)
+"""A Solidity ``string``. Any other ``str`` is an address or hex bytes."""
+
 # Cached: a checksum needs a Keccak hash, and the same addresses recur in every round.
 _checksummed = lru_cache(maxsize=4096)(to_checksum_address)
 
 
 def abi_encode(types: Sequence[str], values: Sequence[object]) -> bytes:
-    """Encode values like Solidity's ``abi.encode``. Strings are read as hex; ``string`` is unsupported."""
-    return encode(types, to_abi_value(values))
+    """Encode values like Solidity's ``abi.encode``. A ``str`` is read as hex, unless it is a ``string``."""
+    pairs = zip(types, values, strict=True)
+    return encode(types, [value if kind == "string" else to_abi_value(value) for kind, value in pairs])
 
 
 def from_abi_value(kind: Any, value: Any) -> Any:
     """Convert a value decoded by eth-abi to the Python type ``kind``.
 
-    Strings are treated as addresses. Raises one of ``DECODING_ERRORS`` if the value does not fit.
+    Raises one of ``DECODING_ERRORS`` if the value does not fit.
     """
     if isinstance(value, bytes):
         return "0x" + value.hex()
     if isinstance(value, str):
-        return _checksummed(value)
+        return value if kind is SolidityString else _checksummed(value)
     if not isinstance(value, tuple):
         return kind(value) if isinstance(kind, type) and issubclass(kind, IntEnum) else value
     if get_origin(kind) is tuple:

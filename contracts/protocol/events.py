@@ -14,7 +14,7 @@ from eth_utils.abi import collapse_if_tuple, event_abi_to_log_topic
 
 from contracts.errors import ProtocolError
 from contracts.protocol import abi
-from contracts.protocol.codec import DECODING_ERRORS, from_abi_value
+from contracts.protocol.codec import DECODING_ERRORS, SolidityString, from_abi_value
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Fault, Standing
@@ -118,6 +118,14 @@ class HelperNamed:
     """The council named the account that may request rounds and end phases early."""
 
     helper: str
+
+
+@dataclass(frozen=True)
+class PayWeightSet:
+    """The council set a group's pay weight, for the rounds that close from now on."""
+
+    group: int
+    weight_percent: int
 
 
 # Tasks events
@@ -224,6 +232,26 @@ class PhaseChanged:
 
 
 @dataclass(frozen=True)
+class EarlyEndAnnounced:
+    """The helper announced that it may end a phase before its deadline."""
+
+    task: int
+    round: int
+    phase: Phase
+    earliest_end_unix_s: int
+
+
+@dataclass(frozen=True)
+class DeadlineKept:
+    """A node whose message is missing cancelled the announced early end of a phase."""
+
+    task: int
+    round: int
+    phase: Phase
+    node: str
+
+
+@dataclass(frozen=True)
 class PhaseEndedEarly:
     """The helper ended a phase before its deadline. The messages that it lacks are not faults."""
 
@@ -325,11 +353,21 @@ class RoundClosed:
 class RoundVoided:
     """The council took back a round's points and restored its parent. Its faults remain.
 
-    The final rounds that were built on it are voided with it. Each has its own event, newest first.
+    The later final and rejected rounds are voided with it. Each has its own event, newest first.
     """
 
     task: int
     round: int
+
+
+@dataclass(frozen=True)
+class PointsWithheld:
+    """The council withheld a group's past and future points in a task, or released them."""
+
+    task: int
+    group: int
+    is_withheld: bool
+    reason: SolidityString
 
 
 @dataclass(frozen=True)
@@ -423,7 +461,7 @@ class Refunded:
 CouncilEvent = ActionExecuted | CouncilChanged
 GroupEvent = ConsentGiven | PayeeChanged | OwnerChanged
 """The signed messages of a group's owner."""
-RegistryEvent = NodeAdmitted | NodeDismissed | SignerRotated | GroupEvent | HelperNamed
+RegistryEvent = NodeAdmitted | NodeDismissed | SignerRotated | GroupEvent | HelperNamed | PayWeightSet
 TasksEvent = (
     TaskCreated | Approved | Revoked | TaskPauseChanged | TaskCancelled | TaskStoppedEarly | TaskEnded
 )
@@ -431,6 +469,8 @@ RoundsEvent = (
     RoundRequested
     | Drawn
     | PhaseChanged
+    | EarlyEndAnnounced
+    | DeadlineKept
     | PhaseEndedEarly
     | Proposed
     | Opened
@@ -441,6 +481,7 @@ RoundsEvent = (
     | Settled
     | RoundClosed
     | RoundVoided
+    | PointsWithheld
     | RelaySkipped
 )
 TreasuryEvent = Funded | Deposited | Withdrawn | Fined | RoundBooked | Waived | Claimed | Refunded

@@ -10,15 +10,16 @@ from abc import abstractmethod
 from typing import Annotated, Any, ClassVar, Literal, Self, get_args
 
 from eth_abi.abi import decode
-from pydantic import BaseModel, ConfigDict, Field, StringConstraints, ValidationError
+from pydantic import AfterValidator, BaseModel, ConfigDict, Field, StringConstraints, ValidationError
 
 from contracts.digests import Digest, format_digest
 from contracts.errors import ProtocolError
 from contracts.protocol import views
 from contracts.protocol.abi import ContractName
-from contracts.protocol.codec import DECODING_ERRORS, field_types, from_abi_value
+from contracts.protocol.codec import DECODING_ERRORS, SolidityString, field_types, from_abi_value
 from contracts.protocol.deployment import Deployment
-from contracts.protocol.messages import Address, ChainSeconds, Domain, RoundNumber, TaskNumber
+from contracts.protocol.messages import Address, ChainSeconds, Domain, GroupNumber, RoundNumber, TaskNumber
+from contracts.protocol.settlement import DEFAULT_WEIGHT_PERCENT, MAX_WEIGHT_PERCENT
 from contracts.protocol.signatures import (
     StructMember,
     bind_members,
@@ -30,11 +31,13 @@ from contracts.protocol.signatures import (
     typed_digest,
 )
 from contracts.protocol.terms import DAY_S, Terms, format_unix_time
-from contracts.sanitize import describe_validation_error
+from contracts.sanitize import describe_validation_error, sanitize_line
 
 MAX_MEMBERS = 16
 MAX_VALIDITY_S = 30 * DAY_S
 """The contract rejects an action that expires further in the future than this."""
+
+MAX_REASON_BYTES = 1_024
 
 MemberSignature = Annotated[str, StringConstraints(pattern=r"^0x([0-9a-f]{2}){0,1024}$")]
 """A council member's signature. A contract wallet's (ERC-1271) may have any length, including zero."""
@@ -88,7 +91,7 @@ class Admit(_Call):
     kind: Literal["admit"] = "admit"
     node: Address
     signer: Address
-    group: Annotated[int, Field(ge=1, lt=1 << 64)]
+    group: GroupNumber
 
     def describe(self) -> tuple[str, ...]:
         """Return sentences that tell council members which node they would admit, and under which owner."""
@@ -130,6 +133,25 @@ class NameHelper(_Call):
         return (
             f"Make {self.helper} the helper, in place of the present one.",
             "It may request rounds, and end a phase without the networks that have not replied.",
+        )
+
+
+class SetPayWeight(_Call):
+    """Set the weight by which a group shares a round's points with the other proposers."""
+
+    CONTRACT = "Registry"
+    PARAMETERS = "uint64 group,uint16 weightPercent"
+
+    kind: Literal["set_pay_weight"] = "set_pay_weight"
+    group: GroupNumber
+    weight_percent: Annotated[int, Field(ge=1, le=MAX_WEIGHT_PERCENT)]
+
+    def describe(self) -> tuple[str, ...]:
+        """Return sentences that tell council members whose pay they would change, and how."""
+        return (
+            f"Set the pay weight of group {self.group} to {self.weight_percent} %.",
+            f"The default is {DEFAULT_WEIGHT_PERCENT} %. In rounds that close from then on, the proposers "
+            "share the points in proportion to their weights.",
         )
 
 
@@ -194,7 +216,7 @@ class Cancel(_Call):
 
 
 class VoidRound(_Call):
-    """Take back the model and the points of a final round, and of the rounds that were built on it."""
+    """Take back the model and the points of a final or rejected round, and of all later ones."""
 
     CONTRACT = "Rounds"
     PARAMETERS = "uint64 task,uint32 round"
@@ -206,9 +228,38 @@ class VoidRound(_Call):
     def describe(self) -> tuple[str, ...]:
         """Return sentences that tell council members which rounds they would take back."""
         return (
-            f"Void round {self.round} of task {self.task} and every later final round.",
+            f"Void round {self.round} of task {self.task} and every later round.",
             "Their points are taken back, the model from before them is restored, and an open round is "
             "aborted. Faults stay. This cannot be undone.",
+        )
+
+
+def _limit_reason(reason: str) -> str:
+    if not 1 <= len(reason.encode()) <= MAX_REASON_BYTES:
+        raise ValueError(f"a reason has 1 to {MAX_REASON_BYTES} bytes")
+    return reason
+
+
+class WithholdPoints(_Call):
+    """Withhold a group's past and future points in a task, or release them."""
+
+    CONTRACT = "Rounds"
+    PARAMETERS = "uint64 task,uint64 group,bool isWithheld,string reason"
+
+    kind: Literal["withhold_points"] = "withhold_points"
+    task: TaskNumber
+    group: GroupNumber
+    is_withheld: bool = True
+    reason: Annotated[SolidityString, AfterValidator(_limit_reason)]
+
+    def describe(self) -> tuple[str, ...]:
+        """Return sentences that tell council members whose points they would withhold or release, and why."""
+        return (
+            f"{'Withhold' if self.is_withheld else 'Release'} the points of group {self.group} in task "
+            f"{self.task}.",
+            "Withheld points are not paid, and the funders get their value back. The council can change its "
+            "mind until the appeal period after the task is over.",
+            f"This reason will be public on chain: {sanitize_line(self.reason)}",
         )
 
 
@@ -246,7 +297,18 @@ class SetMember(_Call):
 
 
 GovernanceCall = (
-    Admit | Dismiss | NameHelper | CreateTask | Pause | Unpause | Cancel | VoidRound | Waive | SetMember
+    Admit
+    | Dismiss
+    | NameHelper
+    | SetPayWeight
+    | CreateTask
+    | Pause
+    | Unpause
+    | Cancel
+    | VoidRound
+    | WithholdPoints
+    | Waive
+    | SetMember
 )
 CALL_TYPES: tuple[type[GovernanceCall], ...] = get_args(GovernanceCall)
 

@@ -1,7 +1,7 @@
 """A round's improvement of the validation loss, derived from the voters' attestations.
 
-An attestation's score is loss(parent) − loss(aggregate) on the voter's held-out examples, so positive is
-better. A small rise over an untrained parent counts as 0. Voters never publish the losses themselves.
+An attestation's score is loss(parent) − loss(aggregate) on the voter's records, so positive is better.
+Until the learning rate falls, a small rise counts as 0. Voters never publish the losses themselves.
 """
 
 from collections.abc import Collection
@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from statistics import median
 
 from contracts.protocol.phase import Phase
-from contracts.protocol.settlement import decide_outcome, is_majority
+from contracts.protocol.settlement import decide_outcome, find_majority_digest
 
 
 @dataclass(frozen=True)
@@ -46,8 +46,7 @@ def compute_improvement(
         voters: The number of drawn voters.
     """
     is_rejected = decide_outcome(attestations, voters)[0] is not Phase.FINAL
-    for digest in {digest for digest, _ in attestations}:
-        scores = [score for attested, score in attestations if attested == digest]
-        if is_majority(len(scores), voters):
-            return RoundImprovement(round_number, is_rejected, int(median(scores)), min(scores), max(scores))
-    return RoundImprovement(round_number, is_rejected)
+    if (digest := find_majority_digest([each for each, _ in attestations], voters)) is None:
+        return RoundImprovement(round_number, is_rejected)
+    scores = [score for attested, score in attestations if attested == digest]
+    return RoundImprovement(round_number, is_rejected, int(median(scores)), min(scores), max(scores))

@@ -8,8 +8,9 @@ A proposal's *judges* are the drawn voters other than its proposer.
 ``docs/reference/protocol.md`` specifies the rules and explains them.
 """
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import TypeGuard
 
@@ -20,7 +21,11 @@ from contracts.protocol.messages import BROKEN_SCORE, SCORE_LIMIT_MICRONATS, UNA
 from contracts.protocol.phase import Phase
 
 ROUND_POINTS = 1_000_000
-"""Units available in a final round. Unearned units are not credited to anyone."""
+"""Units available in a played round. Unearned units are not credited to anyone."""
+DEFAULT_WEIGHT_PERCENT, MAX_WEIGHT_PERCENT = 100, 10_000
+"""A group's pay weight unless the council sets another, and the highest that it can set."""
+GRACE_PERIOD_S = 60
+"""The time between the announcement of an early end and that end, in which a node can keep its deadline."""
 UNITS_PER_POINT = 1_000
 """User interfaces show points; the chain and the API count units."""
 BASIS_POINTS = 10_000
@@ -231,6 +236,7 @@ def _context(types: list[str], values: list[object]) -> str:
 #
 # Every threshold below counts the nodes that were drawn, never those whose messages arrived. A relay that
 # drops messages can therefore keep a threshold from being reached, but cannot make the opposite one hold.
+# The exceptions for two judges and three seats let two of three networks go on without the third.
 
 
 def effect(scores: Iterable[int | None]) -> int:
@@ -260,7 +266,8 @@ def tally(
 
     Only the drawn voters other than its proposer count. A proposal is accepted if at least half of them score
     it at ``-tolerance_micronats`` or above, and refused or broken if more than half score it lower. A tie
-    between two judges accepts it only if one of them measured a gain, and otherwise refuses it.
+    between two judges accepts it only if one of them measured a gain, and otherwise refuses it. One of two
+    decides alone if the other reveals nothing.
 
     Args:
         opened: The proposers that opened a proposal.
@@ -289,6 +296,9 @@ def _scores_by_proposal(
 
 
 def _standing(scores: Collection[int | None], tolerance_micronats: int) -> Standing:
+    # Otherwise, two of three networks could not go on without the third.
+    if len(scores) == 2 and None in scores:
+        scores = [score for score in scores if score is not None] or scores
     judges = len(scores)
     given = [score for score in scores if _is_given(score)]
     passed = sum(score >= -tolerance_micronats for score in given)
@@ -299,11 +309,9 @@ def _standing(scores: Collection[int | None], tolerance_micronats: int) -> Stand
         return Standing.BROKEN
     if is_majority(len(given) - passed, judges):
         return Standing.REFUSED
-    # One of two judges decides alone only if it measured a gain. Seeing no harm does not answer an objection.
+    # One judge outvotes the other only if it measured a gain. Seeing no harm does not answer an objection.
     if judges == 2 and passed == 1 and max(given) <= 0:
-        if len(given) == judges:
-            return Standing.REFUSED
-        return Standing.UNDECIDED if missing else Standing.UNSCORED
+        return Standing.REFUSED if len(given) == judges else Standing.UNSCORED
     if _is_at_least_half(passed, judges):
         return Standing.ACCEPTED
     return Standing.UNDECIDED if _is_at_least_half(passed + missing, judges) else Standing.UNSCORED
@@ -337,7 +345,8 @@ def phase_after_tally(tallies: Collection[ProposalTally], num_proposers: int, nu
     refused = sum(each.refused for each in tallies)
     # Up to half of the seats may be refused. Of two, that would let either make itself the whole model.
     min_accepted = 2 if num_seats == 2 else max(1, num_proposers - num_seats // 2)
-    if num_proposers - refused < min_accepted:
+    # Two of three networks decide as they would alone, so a missing third proposal cannot save the round.
+    if (len(tallies) if num_seats == 3 else num_proposers) - refused < min_accepted:
         return Phase.REJECTED
     if any(each.standing is Standing.UNDECIDED for each in tallies):
         return Phase.ABORTED
@@ -346,7 +355,9 @@ def phase_after_tally(tallies: Collection[ProposalTally], num_proposers: int, nu
     return Phase.ABORTED
 
 
-def decide_outcome(attestations: Collection[tuple[str, int]], voters: int) -> tuple[Phase, str | None]:
+def decide_outcome(
+    attestations: Collection[tuple[str, int]], voters: int, *, is_ended_early: bool = False
+) -> tuple[Phase, str | None]:
     """Decide from the voters' attestations whether a round closes as Final, Rejected or Aborted.
 
     More than half of the drawn voters must attest the same aggregate. The round is final if at least half,
@@ -356,21 +367,23 @@ def decide_outcome(attestations: Collection[tuple[str, int]], voters: int) -> tu
     Args:
         attestations: The aggregate's digest and its score in micronats, per voter that attested.
         voters: The number of drawn voters.
+        is_ended_early: Whether the hub went on without the missing voters, who then cannot save the model.
 
     Returns:
         The closing phase, and the aggregate's digest if that phase is Final.
     """
-    min_in_favour = max(2, (voters + 1) // 2)
-    for digest in {digest for digest, _ in attestations}:
-        scores = [score for attested, score in attestations if attested == digest]
-        if not is_majority(len(scores), voters):
-            continue
-        against = sum(score < 0 for score in scores)
-        if len(scores) - against >= min_in_favour:
-            return Phase.FINAL, digest
-        if voters - against < min_in_favour:
-            return Phase.REJECTED, None
-    return Phase.ABORTED, None
+    if (digest := find_majority_digest([each for each, _ in attestations], voters)) is None:
+        return Phase.ABORTED, None
+    scores = [score for attested, score in attestations if attested == digest]
+    against, min_in_favour = sum(score < 0 for score in scores), max(2, (voters + 1) // 2)
+    if len(scores) - against >= min_in_favour:
+        return Phase.FINAL, digest
+    return Phase.REJECTED if is_ended_early or voters - against < min_in_favour else Phase.ABORTED, None
+
+
+def find_majority_digest(digests: Iterable[str], voters: int) -> str | None:
+    """Return the aggregate that more than half of the drawn voters attested, if any."""
+    return next((each for each, count in Counter(digests).items() if is_majority(count, voters)), None)
 
 
 def is_stagnant(
@@ -404,6 +417,8 @@ class Votes:
         opened: The proposers that opened a proposal.
         reveals: The scores that were revealed.
         tolerance_micronats: The largest loss increase that an accepted proposal may cause.
+        attested: The digest that each voter attested. Empty if the round was rejected before that.
+        weights_percent: The pay weights of the nodes whose groups do not have the default.
     """
 
     proposers: Collection[str]
@@ -411,24 +426,37 @@ class Votes:
     opened: Collection[str]
     reveals: Reveals
     tolerance_micronats: int
+    attested: Mapping[str, str] = field(default_factory=dict)
+    weights_percent: Mapping[str, int] = field(default_factory=dict)
 
 
 def compute_points(votes: Votes) -> dict[str, int]:
-    """Return each drawn node's points in a final round, in thousandths of a point.
+    """Return each drawn node's points in a final or rejected round, in thousandths of a point.
 
-    Every drawn proposer has an equal share of ``ROUND_POINTS``. It earns the share if its proposal is
-    accepted, unless it owed a vote and revealed none. It loses as much if a majority of the judges failed the
-    proposal. An unearned share goes to nobody, so a node's scores never change its own points.
+    The proposers' shares of ``ROUND_POINTS`` follow their pay weights. A proposal that at least half of its
+    judges passed earns its share, and one that a majority failed loses as much. A voter that does not reveal,
+    or does not attest the majority's aggregate, forfeits its share; if it is no proposer, it loses one.
+
+    An unearned share goes to nobody, so what a node reports never changes its own points.
     """
-    share = ROUND_POINTS // len(votes.proposers)
-    points = dict.fromkeys((*votes.proposers, *votes.voters), 0)
-    for each in tally(votes.opened, votes.voters, votes.reveals, votes.tolerance_micronats):
-        # The median fails only if a majority of the judges failed it, so a tie costs nothing.
-        if each.effect_micronats < -votes.tolerance_micronats:
-            points[each.node] = -share
-        elif each.accepted and (each.node in votes.reveals or each.node not in votes.voters):
-            points[each.node] = share
-    return points
+    drawn = (*votes.proposers, *votes.voters)
+    aggregate = find_majority_digest(votes.attested.values(), len(votes.voters))
+    skipped = {
+        node for node in votes.voters if node not in votes.reveals or votes.attested.get(node) != aggregate
+    }
+    shares = dict.fromkeys(drawn, 0) | dict.fromkeys(skipped.difference(votes.proposers), -1)
+    for node, scores in _scores_by_proposal(votes.opened, votes.voters, votes.reveals).items():
+        passed = sum(_is_given(score) and score >= -votes.tolerance_micronats for score in scores.values())
+        # A tie of two judges may keep a proposal out of the model, but one judge cannot take a rival's pay.
+        if effect(scores.values()) < -votes.tolerance_micronats:
+            shares[node] = -1
+        elif _is_at_least_half(passed, len(scores)) and node not in skipped:
+            shares[node] = 1
+    weights = {node: votes.weights_percent.get(node, DEFAULT_WEIGHT_PERCENT) for node in drawn}
+    total = sum(weights[node] for node in votes.proposers)
+    return {
+        node: count * (ROUND_POINTS * min(weights[node], total) // total) for node, count in shares.items()
+    }
 
 
 def find_faults(
@@ -497,7 +525,7 @@ def compute_payout(funded: int, rounds: int, balance: int) -> int:
 
     Args:
         funded: The total that funders paid in for the task.
-        rounds: The number of rounds in the task's terms.
+        rounds: The number of rounds in the task's terms or, after an early stop, of those that were played.
         balance: The group's balance, in thousandths of a point. A negative balance pays nothing.
     """
     return funded * max(0, balance) // (rounds * ROUND_POINTS)
@@ -508,7 +536,7 @@ def compute_refund(funded: int, rounds: int, earned: int, part: int) -> int:
 
     Args:
         funded: The total that funders paid in for the task.
-        rounds: The number of rounds in the task's terms.
+        rounds: The number of rounds in the task's terms or, after an early stop, of those that were played.
         earned: The sum of all positive balances, in thousandths of a point.
         part: The amount that this funder contributed.
     """

@@ -12,7 +12,7 @@ from contracts.digests import ZERO_DIGEST, Digest, format_digest
 from contracts.errors import ProtocolError
 from contracts.protocol.codec import abi_encode
 from contracts.protocol.messages import MAX_PROPOSERS, ZERO_ADDRESS, Address
-from contracts.protocol.settlement import count_tolerated_dishonest
+from contracts.protocol.settlement import GRACE_PERIOD_S, count_tolerated_dishonest
 from contracts.sanitize import describe_validation_error
 
 DAY_S = 86_400
@@ -37,7 +37,7 @@ DEFAULT_TERMS: dict[str, object] = {
     "rounds": DEFAULT_ROUNDS,
     "proposers": MAX_PROPOSERS,
     "voters": MAX_VOTERS,
-    "min_seats": 3,
+    "min_seats": MIN_SEATS,
     "tolerance_micronats": DEFAULT_TOLERANCE_MICRONATS,
     "early_stopping_rounds": 2,
     "min_improvement_micronats": 5_000,
@@ -47,6 +47,7 @@ DEFAULT_TERMS: dict[str, object] = {
     "attesting_s": 3_600,
     "appeal_s": 3 * DAY_S,
     "notice_s": 3 * DAY_S,
+    "enrolment_s": 14 * DAY_S,
     "not_before_unix_s": 0,
     "gate": ZERO_ADDRESS,
 }
@@ -106,7 +107,7 @@ class Terms(BaseModel):
         "bytes32 specDigest,bytes32 initialAdapterDigest,uint32 rounds,uint8 proposers,uint8 voters,"
         "uint16 minSeats,uint32 toleranceMicronats,uint32 earlyStoppingRounds,uint32 minImprovementMicronats,"
         "uint32 trainingSeconds,uint32 committingSeconds,uint32 revealingSeconds,uint32 attestingSeconds,"
-        "uint32 appealSeconds,uint32 noticeSeconds,uint64 notBefore,address gate"
+        "uint32 appealSeconds,uint32 noticeSeconds,uint32 enrolmentSeconds,uint64 notBefore,address gate"
     )
     """The members of the Solidity struct, in the same order as the fields."""
 
@@ -125,6 +126,7 @@ class Terms(BaseModel):
     attesting_s: _PhaseSeconds
     appeal_s: Annotated[int, Field(ge=1, le=30 * DAY_S)]
     notice_s: Annotated[int, Field(ge=0, le=30 * DAY_S)]
+    enrolment_s: Annotated[int, Field(ge=0, le=30 * DAY_S)]
     not_before_unix_s: Annotated[int, Field(ge=0, lt=_YEAR_10000_UNIX_S)]
     gate: Address
 
@@ -191,7 +193,7 @@ class Terms(BaseModel):
         return count_tolerated_dishonest(self.min_seats, self.voters)
 
     def describe_fault_tolerance(self) -> str:
-        """Say in one sentence how many dishonest networks these terms survive."""
+        """Say in one sentence how many dishonest networks these terms survive, if the task has scores."""
         limit, larger = count_tolerated_dishonest(MAX_SEATS, self.voters), "and no more in a larger one"
         if limit > self.tolerated_dishonest:
             larger = f"and fewer than half of the seats in a larger one, up to {limit}"
@@ -222,6 +224,11 @@ class Terms(BaseModel):
         start = (
             f", and not before {format_unix_time(self.not_before_unix_s)}" if self.not_before_unix_s else ""
         )
+        if self.enrolment_s:
+            start += (
+                f"; for {format_duration(self.enrolment_s)} after the task's creation, the first waits until "
+                "all members have decided, unless the hub's admin starts it"
+            )
         notice = f"waits {format_duration(self.notice_s)}" if self.notice_s else "does not wait"
         stop = "it never stops early"
         if self.early_stopping_rounds:
@@ -235,8 +242,8 @@ class Terms(BaseModel):
             money = (
                 f"The treasury {self.gate} asks each network for a collateral"
                 f"{f' of {collateral}' if collateral else ''}, of which a seat needs half left, pays "
-                f"1/{1_000 * self.rounds:,} of the pool for each point after the task, and returns the rest "
-                "to the funders."
+                f"1/{1_000 * self.rounds:,} of the pool for each point after the task (after an early "
+                "stop, the played rounds share all of it), and returns the rest to the funders."
             )
         else:
             cost, waive = "are recorded as faults", ""
@@ -253,17 +260,20 @@ class Terms(BaseModel):
             f"{format_duration(self.committing_s)} to score, "
             f"{format_duration(self.revealing_s)} each to open a proposal and to reveal a vote, and "
             f"{format_duration(self.attesting_s)} to attest the result; the hub may end a phase sooner, "
-            f"without a fault for the absent, if {self.min_seats} seats remain.",
-            "An adapter is accepted if at least half of the other drawn voters find, on their own records, "
-            f"that it increases the loss by no more than {_format_nats(self.tolerance_micronats)} nats "
-            "(less in a classifier's late rounds); a tie between two of them accepts it only if one "
-            "measured a gain.",
-            "A final round has 1,000 points in equal shares for its proposers: an accepted adapter earns its "
-            "share unless its network owes a vote, and one that a majority refuses costs as much.",
+            f"without a fault for the absent, if {self.min_seats} seats remain and no absent network "
+            f"keeps its deadline within {format_duration(GRACE_PERIOD_S)} of the announcement.",
+            "An adapter is accepted if at least half of the other drawn voters find that it is at most "
+            "four times as long as the median, and raises the loss by at most "
+            f"{_format_nats(self.tolerance_micronats)} nats; a tie between two of them accepts it only if "
+            "one measured a gain.",
+            "A final or rejected round has 1,000 points, shared among its proposers by the council's pay "
+            "weights: an accepted adapter earns its share, one that a majority refuses costs as much, and a "
+            "voter that skips a duty forfeits one.",
             f"Silence, an unrevealed vote and a provably broken file {cost}, but a missing message counts "
             "only if most of the other expected messages arrived.",
             f"The council can pause or cancel the task, and has {format_duration(self.appeal_s)} "
-            f"after a round to void its model and points with those of all later rounds{waive}.",
+            "after a round to void its model and points with those of all later rounds, and after the task "
+            f"to withhold a network's points{waive}.",
             f"A network that is admitted after the task was created {notice} for its seat, and every network "
             "can revoke its approval at any time; from that moment it begins no work, which can count as "
             "silence in a round that is still open.",

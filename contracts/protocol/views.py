@@ -15,7 +15,7 @@ from contracts.errors import ProtocolError
 from contracts.protocol import abi
 from contracts.protocol.codec import DECODING_ERRORS, abi_encode, from_abi_value
 from contracts.protocol.phase import Phase
-from contracts.protocol.settlement import Result, Standing
+from contracts.protocol.settlement import Result, Standing, sort_addresses
 from contracts.protocol.terms import Terms
 from contracts.sanitize import sanitize_excerpt
 
@@ -154,6 +154,27 @@ class RoundView:
     votes: tuple[VoteView, ...]
     attestations: tuple[AttestationView, ...]
     results: tuple[Result, ...]
+
+    def list_senders(self, phase: Phase) -> list[str]:
+        """Return the nodes whose message for a phase from Training to Attesting is on chain."""
+        opened = [each.node for each in self.proposals]
+        return {
+            Phase.TRAINING: [each.node for each in self.seals] + opened,
+            Phase.OPENING: opened,
+            Phase.COMMITTING: [each.node for each in self.votes if each.committed],
+            Phase.REVEALING: [each.node for each in self.votes if each.revealed],
+            Phase.ATTESTING: [each.node for each in self.attestations if each.attested],
+        }[phase]
+
+    @property
+    def awaited(self) -> tuple[str, ...]:
+        """The nodes whose message the current phase still lacks, sorted by address."""
+        if not Phase.TRAINING <= self.phase <= Phase.ATTESTING:
+            return ()
+        expected = list(self.proposers if self.phase is Phase.TRAINING else self.voters)
+        if self.phase in (Phase.OPENING, Phase.REVEALING):
+            expected = self.list_senders(Phase(self.phase - 1))
+        return sort_addresses({*expected} - {*self.list_senders(self.phase)})
 
 
 class SeedStatus(IntEnum):

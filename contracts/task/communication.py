@@ -40,7 +40,7 @@ def count_hospital_bytes(spec: TaskSpec, proposals: int) -> int:
     training_bytes = (
         spec.training.max_inner_rounds * _count_inner_round_bytes(spec) - get_inner_format(spec).file_bytes
     )
-    return training_bytes + proposals * get_proposal_format(spec).file_bytes
+    return training_bytes + (proposals * get_proposal_format(spec).file_bytes if spec.has_scores else 0)
 
 
 def limit_inner_rounds(spec: TaskSpec, records: int) -> int:

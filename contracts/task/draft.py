@@ -26,6 +26,7 @@ from contracts.task.defaults import (
     recommend_settings,
 )
 from contracts.task.privacy import MAX_NOISE, DifferentialPrivacy
+from contracts.task.probes import NO_SCORES_NOTICE
 from contracts.task.spec import TaskSpec
 from contracts.versions import TASK_SPEC
 
@@ -33,9 +34,6 @@ COMPUTED_KEYS = ("base_model.digest", "manifest", "initial_adapter_digest")
 """Building a task computes these. A draft that states one builds only to that value."""
 WAIVER_NOTICE = (
     "This task has no differential privacy, so each hospital will have to waive it for its data set."
-)
-NO_SCORES_NOTICE = (
-    "This private task has no probe records to score proposals on, so it survives no dishonest network."
 )
 
 _DECIMALS = {

@@ -2,13 +2,16 @@
 
 from typing import Annotated
 
-from pydantic import BaseModel, ConfigDict, Field, FiniteFloat
+from pydantic import Field
 
 from contracts.digests import Digest
 from contracts.spec_model import SpecModel
 
 PROBES_FILE = "probes.jsonl"
 MAX_PROBE_BYTES = 1 << 24
+NO_SCORES_NOTICE = (
+    "This private task has no probe records to score proposals on, so it survives no dishonest network."
+)
 
 
 class Probes(SpecModel):
@@ -23,17 +26,3 @@ class Probes(SpecModel):
     digest: Digest
     size_bytes: Annotated[int, Field(ge=1, le=MAX_PROBE_BYTES)]
     records: Annotated[int, Field(ge=1, le=MAX_PROBE_BYTES)]
-
-
-class ProbeMetric(BaseModel):
-    """A model's main metric on the probe records, such as `auroc` or `accuracy`, with its 95% interval."""
-
-    model_config = ConfigDict(frozen=True, extra="forbid")
-
-    name: Annotated[str, Field(pattern=r"^\w{1,64}$")]
-    value: FiniteFloat
-    low: FiniteFloat
-    high: FiniteFloat
-
-    def __str__(self) -> str:
-        return f"{self.name} {self.value:.3f} [{self.low:.3f}, {self.high:.3f}]"

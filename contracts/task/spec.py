@@ -19,7 +19,14 @@ from contracts.aggregation.factors import validate_lora_shapes
 from contracts.aggregation.spec import COORDINATE_WISE_RULES, AggregationRule, get_weighting
 from contracts.digests import Digest, sha256_digest
 from contracts.errors import InvalidTaskSpecError
-from contracts.protocol.terms import DEFAULT_TERMS, MAX_ROUNDS, InvalidTermsError, Terms, convert_nats
+from contracts.protocol.terms import (
+    DEFAULT_TERMS,
+    MAX_ROUNDS,
+    MIN_SEATS,
+    InvalidTermsError,
+    Terms,
+    convert_nats,
+)
 from contracts.sanitize import sanitize_excerpt
 from contracts.spec_model import SpecModel
 from contracts.task.adapter import Adapter, FullFineTuning, Lora, PrefixTuning
@@ -28,7 +35,7 @@ from contracts.task.compatibility import MIN_PRIVATE_CLIP_NORM, Feature, find_co
 from contracts.task.compression import Compression, NoCompression
 from contracts.task.data import Data, ExampleRecord, get_label_shares, get_strata, is_builtin_kind
 from contracts.task.privacy import SPARE_ROUNDS, DifferentialPrivacy
-from contracts.task.probes import Probes
+from contracts.task.probes import NO_SCORES_NOTICE, Probes
 from contracts.task.training import BUILTIN_TRAINER, Training
 from contracts.versions import SCHEMA_KEY, TASK_SPEC, FormatError
 
@@ -270,7 +277,14 @@ class TaskSpec(SpecModel):
             own["early_stopping_rounds"] = 0
         if limits := list(filter(None, (self.training.schedule.rounds, self.max_rounds))):
             own["rounds"] = min(*limits, MAX_ROUNDS)
+        own["min_seats"] = max(MIN_SEATS, self.aggregation.min_contributions)
         return DEFAULT_TERMS | own | {"spec_digest": self.digest}
+
+    def assess_fault_tolerance(self, terms: Terms) -> tuple[int, str]:
+        """Return how many dishonest networks the task's smallest round survives, and a sentence on that."""
+        if not self.has_scores:
+            return 0, NO_SCORES_NOTICE
+        return terms.tolerated_dishonest, terms.describe_fault_tolerance()
 
     def build_terms(self, /, **overrides: object) -> Terms:
         """Return the task's on-chain terms: `default_terms` with some values, but not the digests, replaced.

@@ -7,10 +7,10 @@ from pathlib import Path
 from typing import Self
 
 from collegium.task_folder import BuiltTask
+from contracts.api.rounds import ProbeMetric
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Standing
 from contracts.task.parent import Parent, read_parent
-from contracts.task.probes import ProbeMetric
 from contracts.validation.precision import PLANNED_WIDTH, describe_precision, estimate_precision
 from deploy.consortium.layout import RunLayout
 from deploy.consortium.partition import DataFolders
@@ -167,11 +167,14 @@ class Consortium:
         """Count the task's probe records that are also among a hospital's training records."""
         if self.task.spec.probes is None:
             return 0
-        probes = {each.identity for each in read_records_by_line(self.task.probes_file).values()}
-        files = (
-            folder / TRAINING_FILE for each in self.training_folders.values() for folder in each.values()
-        )
-        return len(probes & {each.identity for file in files for each in read_records_by_line(file).values()})
+
+        def read(file: Path) -> set[str]:
+            # A probe record has no patient.
+            return {replace(each, patient=None).identity for each in read_records_by_line(file).values()}
+
+        folders = (folder for each in self.training_folders.values() for folder in each.values())
+        trained = {record for folder in folders for record in read(folder / TRAINING_FILE)}
+        return len(read(self.task.probes_file) & trained)
 
     def list_test_files(self) -> list[Path]:
         """Return the hospitals' files of test records, except empty ones."""

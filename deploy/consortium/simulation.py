@@ -11,8 +11,8 @@ from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
 
 from collegium.common.cli.output import print_status, progress_bars
-from contracts.task.draft import NO_SCORES_NOTICE
 from contracts.task.parent import Parent
+from contracts.task.probes import NO_SCORES_NOTICE
 from contracts.task.training import MIN_MASKING_SITES
 from deploy.consortium.consortium import MIN_NETWORKS, Consortium, RoundResult
 from deploy.consortium.in_process import InProcessConsortium, draw_networks

@@ -220,7 +220,7 @@ def _describe_privacy_spent(layout: RunLayout) -> str:
     budgets = [each for hospital in _load_hospitals(layout) for each in hospital.read_privacy_budget().tasks]
     most = max(budgets, key=lambda each: each.epsilon)
     return (
-        f"The {len(budgets)} hospitals each spent at most ε = {most.epsilon:.2f} "
+        f"The {len(budgets)} hospitals that trained each spent at most ε = {most.epsilon:.2f} "
         f"of {most.max_epsilon:g} per {most.unit}. Their servers saw only sums."
     )
 

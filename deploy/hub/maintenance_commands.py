@@ -8,6 +8,7 @@ from collegium.common.cli.output import CommandError, bad_input
 from collegium.common.machine.backup_archive import BackupRequest, read_backup
 from collegium.common.system.privileges import acting_as, require_root_only
 from collegium.common.system.settings_file import upgrade_settings
+from contracts.protocol.deployment import OtherContractVersionError
 from contracts.versions import HUB_SETTINGS
 from deploy.hub.backup import back_up_hub
 from deploy.hub.components import Component
@@ -67,8 +68,14 @@ class HubMaintenance:
 
     def upgrade(self, file: Path, request: BackupRequest | None) -> Iterator[str]:
         """Migrate the settings and the database, and regenerate the service files."""
+        before = file.read_bytes()
         upgrade_settings(file, HUB_SETTINGS)
-        yield from (f"created {line}" for line in upgrade(load_hub_settings(), file, request))
+        try:
+            yield from (f"created {line}" for line in upgrade(load_hub_settings(), file, request))
+        except OtherContractVersionError:
+            # Only the earlier release can run these contracts, and it cannot read migrated settings.
+            file.write_bytes(before)
+            raise
         yield "Next: `systemctl daemon-reload` if systemd runs the hub, then restart the hub."
 
 

@@ -257,7 +257,9 @@ class NodeInstallation:
         chain, address = connect_chain(self.config), self.config.address
         state, found = chain.task(task), TaskList.read(self.config.state_folder)
         # The chain and the decision may be ahead of the running node's list.
-        current = describe_task(task, state, address, Decisions(self.config.file).read(task))
+        seats = chain.read(tuple[str, ...], "Rounds", "seatsOf", task, state.rounds_requested)
+        said = Decisions(self.config.file).read(task)
+        current = describe_task(task, state, address, said, has_seat=address in seats)
         if known := next((each for each in found.tasks if each.key == task), None):
             is_decided = current.decision != "offered"
             waits = tuple(

@@ -72,6 +72,8 @@ def check_commitments(round_: Round) -> None:
 
 def compute_standing(scores: list[int | None], tolerance: int) -> str:
     """Return a proposal's standing from its judges' scores. None means that a judge did not reveal."""
+    if len(scores) == 2 and scores.count(None) == 1:  # one of two decides if the other is silent
+        scores = [score for score in scores if score is not None]
     given = [score for score in scores if score not in (None, UNAVAILABLE)]
     passed = sum(score >= -tolerance for score in given)
     broken, judges = given.count(BROKEN), len(scores)
@@ -79,8 +81,8 @@ def compute_standing(scores: list[int | None], tolerance: int) -> str:
         return "Broken"
     if 2 * (len(given) - passed) > judges:
         return "Refused"
-    if judges == 2 and passed == 1 and max(given) <= 0:  # one of two decides alone only with a gain
-        return "Refused" if len(given) == 2 else "Undecided" if None in scores else "Unscored"
+    if judges == 2 and passed == 1 and max(given) <= 0:  # one outvotes the other only with a gain
+        return "Refused" if len(given) == 2 else "Unscored"
     if 2 * passed >= judges:
         return "Accepted"
     return "Undecided" if 2 * (passed + scores.count(None)) >= judges else "Unscored"

@@ -86,6 +86,15 @@ class Advance:
 
 
 @dataclass(frozen=True)
+class AnnounceEarlyEnd:
+    """Starts the grace period that must precede `EndPhaseEarly`."""
+
+    task: int
+    round: int
+    phase: Phase
+
+
+@dataclass(frozen=True)
 class EndPhaseEarly:
     """Ends a phase before its deadline, without the messages that are missing."""
 
@@ -217,6 +226,7 @@ Call = (
     | AnchorEpoch
     | RequestRound
     | Advance
+    | AnnounceEarlyEnd
     | EndPhaseEarly
     | Expire
     | TreasuryCall
@@ -327,6 +337,7 @@ CALLS: dict[type[Call], tuple[str, ContractName, str]] = {
     AnchorEpoch: ("anchor", "Anchors", "anchor"),
     RequestRound: ("request_round", "Rounds", "requestRound"),
     Advance: ("advance", "Rounds", "advance"),
+    AnnounceEarlyEnd: ("announce_early_end", "Rounds", "announceEarlyEnd"),
     EndPhaseEarly: ("end_phase_early", "Rounds", "endPhaseEarly"),
     Expire: ("expire", "Tasks", "expire"),
     BookRound: ("book", "Treasury", "book"),

@@ -129,7 +129,7 @@ def key(out: OutOption) -> CommandResult:
 @app.result_command("draft")
 def draft(
     kind: Annotated[
-        str, typer.Argument(help="Kind of action: admit, dismiss, pause, void_round, waive, set_member, …")
+        str, typer.Argument(help="Kind of action: admit, pause, set_pay_weight, withhold_points, waive, …")
     ],
     fields: Annotated[list[str], typer.Argument(help="Its fields as NAME=VALUE, e.g. task=1 or terms=FILE.")],
     deployment: DeploymentOption,
@@ -269,9 +269,9 @@ def _read_private_key(file: Path) -> str:
 
 def _parse_field(assignment: str) -> tuple[str, object]:
     name, _, value = assignment.partition("=")
-    if name != "terms":
-        return name, parse_address(value) if value.startswith("0x") else value
-    return name, read_json_object(Path(value))
+    if name == "terms":
+        return name, read_json_object(Path(value))
+    return name, parse_address(value) if value.startswith("0x") and name != "reason" else value
 
 
 def _read(file: Path) -> GovernanceActionFile:

@@ -52,6 +52,7 @@ _EVENT_KINDS: dict[type[events.ContractEvent], tuple[str, ...]] = {
     events.ActionExecuted: ("action.executed",),
     events.CouncilChanged: ("council.changed", "threshold"),
     events.HelperNamed: ("council.helper_named", "helper"),
+    events.PayWeightSet: ("group.pay_weight_set", "group", "weight_percent"),
     events.NodeAdmitted: ("node.admitted", "group"),
     events.NodeDismissed: ("node.dismissed",),
     events.SignerRotated: ("node.signer_rotated", "signer"),
@@ -68,6 +69,8 @@ _EVENT_KINDS: dict[type[events.ContractEvent], tuple[str, ...]] = {
     events.RoundRequested: ("round.requested",),
     events.Drawn: ("round.drawn",),
     events.PhaseChanged: ("round.phase", "deadline_unix_s"),
+    events.EarlyEndAnnounced: ("round.early_end_announced", "earliest_end_unix_s"),
+    events.DeadlineKept: ("round.deadline_kept",),
     events.PhaseEndedEarly: ("round.phase_ended_early",),
     events.Proposed: ("round.proposed",),
     events.Opened: ("round.opened", "adapter_digest"),
@@ -78,6 +81,7 @@ _EVENT_KINDS: dict[type[events.ContractEvent], tuple[str, ...]] = {
     events.Settled: ("round.settled",),
     events.RoundClosed: ("round.closed", "parent_digest"),
     events.RoundVoided: ("round.voided",),
+    events.PointsWithheld: ("task.points_withheld", "group", "is_withheld"),
     events.Funded: ("treasury.funded", "amount", "funder"),
     events.Deposited: ("treasury.deposited", "amount"),
     events.Withdrawn: ("treasury.withdrawn", "amount"),
@@ -100,13 +104,13 @@ def translate_chain_event(event: events.ContractEvent) -> Iterator[Announcement]
     (kind, *names), fields = _EVENT_KINDS[type(event)], vars(event)
     # Amounts exceed the integers that JSON clients can represent exactly.
     facts: dict[str, Fact] = {name: str(fields[name]) if name == "amount" else fields[name] for name in names}
+    if "phase" in fields:
+        facts["phase"] = fields["phase"].label
     match event:
         case events.ActionExecuted():
             facts["action"] = event.digest
         case events.TaskPauseChanged(is_paused=False):
             kind = "task.unpaused"
-        case events.PhaseChanged() | events.PhaseEndedEarly() | events.RoundClosed():
-            facts["phase"] = event.phase.label
         case events.Tallied():
             facts = {"accepted": event.standings.count(Standing.ACCEPTED), "proposals": len(event.nodes)}
         case events.Settled(task, number, nodes, _, faults):

@@ -8,6 +8,8 @@ from contracts.api.models import MetricResponse
 from contracts.api.nodes import NodeResponse
 from contracts.api.rounds import RoundResponse
 from contracts.api.tasks import TaskResponse
+from contracts.protocol.governance_actions import GovernanceCall
+from contracts.protocol.settlement import DEFAULT_WEIGHT_PERCENT
 from orchestrator.chain.projection.lookups import require_task
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
@@ -51,6 +53,21 @@ class ConsortiumView:
     def spec_name(self, digest: str) -> str:
         """Return the display name for a task spec, which may not be on chain yet."""
         return self.unit[NameRepository].get_task_name(digest) or f"{digest[:6]}…{digest[-4:]}"
+
+    def get_pay_weight(self, group: int) -> int:
+        """Return a group's pay weight, in percent."""
+        council = self.chain.council()
+        return (council.pay_weights_percent if council else {}).get(group, DEFAULT_WEIGHT_PERCENT)
+
+    def name_subject(self, call: GovernanceCall) -> str | None:
+        """Return the name of the network, or the account, that a governance action concerns."""
+        fields = dict(call)
+        if "node" in fields:
+            return self.name(fields["node"])
+        if "group" in fields:
+            names = (str(each.name) for each in self.nodes.values() if each.group == fields["group"])
+            return ", ".join(names) or str(fields["group"])
+        return fields.get("member") or fields.get("helper")
 
     @cached_property
     def nodes(self) -> dict[str, NodeResponse]:

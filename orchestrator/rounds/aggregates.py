@@ -11,6 +11,7 @@ from sqlalchemy import select
 
 from contracts.api.lifecycle import DetailedWait
 from contracts.api.lineage import hash_aggregate_inputs
+from contracts.api.rounds import ProbeMetric
 from orchestrator.chain.projection.document_kinds import Label
 from orchestrator.chain.projection.documents import DocumentStore
 from orchestrator.chain.projection.lookups import require_task
@@ -55,6 +56,15 @@ class AggregateRepository(Repository):
     def references_digest(self, digest: str) -> bool:
         """Return whether a coordinator has reported an aggregate with this digest."""
         return self._session.scalar(select(AggregateRecord.key).filter_by(digest=digest).limit(1)) is not None
+
+    def load_probe_metrics(self, states: Sequence[RoundState]) -> dict[int, ProbeMetric]:
+        """Return, by round, the metric that voters reported for each final round's model."""
+        by_key = {build_state_key(each): each for each in states}
+        return {
+            by_key[each.key].round: ProbeMetric.model_validate(each.probe_metric)
+            for each in self._session.scalars(select(AggregateRecord).where(AggregateRecord.key.in_(by_key)))
+            if each.probe_metric and each.digest == by_key[each.key].aggregate_digest
+        }
 
     def list_unchecked(self, states: Sequence[RoundState]) -> list[int]:
         """Return the numbers of those final rounds whose aggregate no coordinator has reported."""

@@ -8,10 +8,9 @@ from pydantic import Field, field_validator
 from sqlalchemy import delete
 
 from contracts.api.lifecycle import ABSENCE_CAUSES, DetailedWait, WaitList, WorkingPhase, parse_absence_cause
-from contracts.api.rounds import AggregateChecksResponse
+from contracts.api.rounds import AggregateChecksResponse, ProbeMetric
 from contracts.digests import Digest
 from contracts.protocol.phase import Phase
-from contracts.task.probes import ProbeMetric
 from orchestrator.chain.projection.lookups import require_drawn, require_round, require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import build_state_key

@@ -3,21 +3,21 @@
 from collections.abc import Sequence
 
 from contracts.api.ledger import FaultResponse
-from contracts.api.rounds import ProposalResponse, RoundResponse, VoteResponse
+from contracts.api.rounds import ProbeMetric, ProposalResponse, RoundResponse, VoteResponse
 from contracts.protocol.settlement import Fault
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.projection.lookups import chain_time_unix_s
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.chain.projection.state import ResultState, RoundState, VoteState, build_state_key
+from orchestrator.chain.projection.state import ResultState, RoundState, VoteState
 from orchestrator.common.clock import WallClock
 from orchestrator.database import UnitOfWork
-from orchestrator.rounds.tables import AggregateRecord
+from orchestrator.rounds.aggregates import AggregateRepository
 
 
 def build_round_responses(
     unit: UnitOfWork, states: Sequence[RoundState], clock: WallClock
 ) -> tuple[RoundResponse, ...]:
-    """Build the responses for several rounds, including the hub's gas usage.
+    """Build the responses for several rounds, including the hub's gas usage and the probe metrics.
 
     Args:
         unit: Database transaction.
@@ -28,7 +28,11 @@ def build_round_responses(
         return ()
     now_unix_s = chain_time_unix_s(unit, clock)
     gas = unit[OutboxRepository].gas_by_round(states[0].task, states[0].round, states[-1].round)
-    return tuple(build_round_response(unit, state, gas.get(state.round, {}), now_unix_s) for state in states)
+    metrics = unit[AggregateRepository].load_probe_metrics(states)
+    return tuple(
+        build_round_response(unit, state, gas.get(state.round, {}), now_unix_s, metrics.get(state.round))
+        for state in states
+    )
 
 
 def build_fault_response(unit: UnitOfWork, result: ResultState) -> FaultResponse:
@@ -39,7 +43,11 @@ def build_fault_response(unit: UnitOfWork, result: ResultState) -> FaultResponse
 
 
 def build_round_response(
-    unit: UnitOfWork, state: RoundState, gas: dict[str, int], now_unix_s: int
+    unit: UnitOfWork,
+    state: RoundState,
+    gas: dict[str, int],
+    now_unix_s: int,
+    probe_metric: ProbeMetric | None = None,
 ) -> RoundResponse:
     """Build the response for one round.
 
@@ -48,8 +56,8 @@ def build_round_response(
         state: The round's projected state.
         gas: Gas that the hub spent on the round, by transaction kind.
         now_unix_s: Current chain time, for the duration of the open phase.
+        probe_metric: The metric of its model on the task's probe records.
     """
-    computed = unit.get(AggregateRecord, build_state_key(state)) if state.aggregate_digest else None
     return RoundResponse.from_source(
         state,
         final=unit[ProjectionRepository].is_final(state),
@@ -63,9 +71,7 @@ def build_round_response(
         faults=[
             build_fault_response(unit, result) for result in state.results if result.fault is not Fault.NONE
         ],
-        probe_metric=computed.probe_metric
-        if computed and computed.digest == state.aggregate_digest
-        else None,
+        probe_metric=probe_metric,
         gas=gas,
         seconds=state.phase_seconds(now_unix_s),
     )

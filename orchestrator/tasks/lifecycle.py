@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from pydantic import TypeAdapter, ValidationError
 from sqlalchemy import func, select, true
 
+from collegium.common.web.errors import ConflictError
 from contracts.api.base import Name
 from contracts.api.lifecycle import MAX_WAITS, Decision, NetworkTask, TaskPart, TaskStatus, Wait, derive_state
 from contracts.protocol.phase import Phase
@@ -21,7 +22,7 @@ from orchestrator.database import UnitOfWork
 from orchestrator.database.tables import Lease
 from orchestrator.rounds.tables import Comment
 from orchestrator.tasks.queries import SpecRepository
-from orchestrator.tasks.tables import NO_TASK, TaskReport, WaitRecord
+from orchestrator.tasks.tables import NO_TASK, TaskReport, TaskStart, WaitRecord
 from orchestrator.web.access import permissions
 from orchestrator.web.access.principal import Principal
 
@@ -178,6 +179,43 @@ def load_parts(unit: UnitOfWork, task: TaskState) -> list[TaskPart]:
     return parts
 
 
+def list_undecided(
+    unit: UnitOfWork, task: TaskState, now_unix_s: int, parts: Sequence[TaskPart] = ()
+) -> list[TaskPart]:
+    """Return the networks for whose decision the first round waits. None do after the enrolment period.
+
+    Pass the task's `load_parts` as `parts` if they are at hand.
+    """
+    is_over = task.rounds_requested or now_unix_s >= task.created_unix_s + task.terms.enrolment_s
+    if is_over or unit.get(TaskStart, task.task):
+        return []
+    groups = {each.node: each.group for each in unit[ProjectionRepository].nodes()}
+    signed = {groups[node] for node in task.approved}
+    return [
+        part
+        for part in parts or load_parts(unit, task)
+        if part.state != "refused" and groups[str(part.node)] not in signed
+        if not any(each.cause == "hospitals_refused" for each in part.waits)
+    ]
+
+
+def end_enrolment_period(unit: UnitOfWork, task: TaskState, now_unix_s: int) -> None:
+    """Let a task start with the networks that are ready. Does nothing if it waits for no other.
+
+    Raises:
+        ConflictError: Too few are ready, or the task is not active.
+    """
+    if not task.may_open_rounds:
+        raise ConflictError(f"task {task.task} is {task.status}", code="task_not_active")
+    if (ready := len(task.approved)) < task.terms.min_seats:
+        raise ConflictError(
+            f"task {task.task} needs {task.terms.min_seats} networks, and has {ready}",
+            code="too_few_approvals",
+        )
+    if list_undecided(unit, task, now_unix_s):
+        unit.add(TaskStart(task.task))
+
+
 def load_template_parts(unit: UnitOfWork, template: str) -> list[TaskPart]:
     """Return each admitted network's part in the feasibility stage of the task template with this digest."""
     reports, parts = load_reports(unit, template, NO_TASK), []
@@ -185,7 +223,7 @@ def load_template_parts(unit: UnitOfWork, template: str) -> list[TaskPart]:
         row = reports.get(node)
         decision: Decision = row.report["decision"] if row else "offered"
         since_unix_s = row.decided_unix_s if row else None
-        parts.append(_build_part(node, name, decision, since_unix_s, row, None))
+        parts.append(_build_part(node, name, decision, since_unix_s, row))
     return parts
 
 
@@ -239,11 +277,11 @@ def _build_part(
     decision: Decision,
     since_unix_s: int | None,
     row: TaskReport | None,
-    task: TaskState | None,
+    task: TaskState | None = None,
 ) -> TaskPart:
     report = None if row is None else NetworkTask.model_validate(row.report)
     is_over = task is not None and task.is_over
-    is_in_round = task is not None and decision == "ready" and task.rounds_requested > 0
+    is_in_round = task is not None and decision == "ready" and node in task.seats
     hospitals = []
     for hospital, own in sorted(report.hospitals.items() if report else ()):
         shown = (

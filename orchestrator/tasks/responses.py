@@ -34,6 +34,8 @@ def build_task_responses(unit: UnitOfWork, tasks: Sequence[TaskState]) -> list[T
             forged_round=unit[AggregateRepository].forged_rounds.get(task.task),
             spec_digest=task.terms.spec_digest,
             open_round=task.rounds_requested if task.has_open_round else None,
+            points=task.payable_points,
+            paid_rounds=task.paid_rounds,
             treasury=task.treasury if task.terms.has_money else None,
             work_evidence=evidence.get(task.task),
         )

@@ -18,7 +18,7 @@ from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.versions import compute_task_version
 from orchestrator.rounds.messages.service import MessageService
-from orchestrator.tasks.lifecycle import load_status
+from orchestrator.tasks.lifecycle import end_enrolment_period, load_status
 from orchestrator.tasks.responses import (
     build_improvement_responses,
     build_task_response,
@@ -60,6 +60,16 @@ def get_lifecycle(task: TaskInPath, services: ServicesDep, caller: CurrentPrinci
         unit[ProjectionRepository].preload()
         unit[NameRepository].preload()
         return load_status(unit, require_task(unit, task), caller, services.clock.now_unix_s())
+
+
+@router.post("/{task}/start", status_code=HTTPStatus.NO_CONTENT)
+def start_task(task: TaskInPath, services: ServicesDep) -> None:
+    """Start a task with the networks that are ready, without waiting for the others to decide. Idempotent.
+
+    The others can join in a later round.
+    """
+    with services.database.write() as unit:
+        end_enrolment_period(unit, require_task(unit, task), services.clock.now_unix_s())
 
 
 @router.get("/{task}/improvements")

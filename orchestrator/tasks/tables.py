@@ -27,6 +27,14 @@ class SpecMetadata(DataclassTable):
     probes_digest: Mapped[str | None] = mapped_column(DigestText, default=None)
 
 
+class TaskStart(DataclassTable):
+    """A task whose enrolment period an admin has ended."""
+
+    __tablename__ = "task_starts"
+
+    task: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
+
+
 class TemplateStatistics(DataclassTable):
     """A network's latest `DatasetStatistics` for a task template."""
 

@@ -11,7 +11,7 @@ from contracts.protocol.phase import Phase
 from contracts.protocol.terms import Terms
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import is_retry_due
-from orchestrator.chain.ports import EndPhaseEarly
+from orchestrator.chain.ports import AnnounceEarlyEnd, EndPhaseEarly
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import RoundState, TaskState
 from orchestrator.common.clock import WallClock
@@ -24,11 +24,11 @@ from orchestrator.worker.reconciler.rules import PlannedCall
 from orchestrator.worker.reconciler.service import queue_call
 from orchestrator.worker.waits import HOSPITAL_PHASES, RoundPrerequisites, find_reported_cause
 
-GRACE_S = 25
-"""Grace period before an absent network is left out. Noticing that a node is off takes up to 32 s more.
+MIN_ABSENCE_S = 25
+"""How long a network must be absent before an early end is announced.
 
-Flower's heartbeats are up to 22.5 s apart. If the hub's own link fails, all nodes thus go offline before the
-first is left out. It also takes three of a node's reports in a row.
+Noticing that a node is off takes up to 32 s more. Flower's heartbeats are up to 22.5 s apart. If the hub's
+own link fails, all nodes thus go offline first. It also takes three of a node's reports in a row.
 """
 RECOVERY_S = 60
 """Time for the nodes to reconnect and report again after an outage of the hub or the chain."""
@@ -51,8 +51,8 @@ class _Absence:
 class AbsenteeTracker:
     """Tracks which networks cannot work on a task, and queues the calls that let its rounds go on.
 
-    An absence lasts across phases and rounds, so only the first of them waits for `GRACE_S`. A network that
-    is slow, or whose job has failed and is being retried, is not absent.
+    An absence lasts across phases and rounds, so only the first of them waits for `MIN_ABSENCE_S`. A
+    network that is slow, or whose job has failed and is being retried, is not absent.
 
     Args:
         database: Holds the projection, the networks' reports and the outbox.
@@ -69,7 +69,7 @@ class AbsenteeTracker:
     """By task and node."""
 
     def run_once(self) -> None:
-        """Update the absences, and queue `EndPhaseEarly` for each round that waits for nobody else."""
+        """Update the absences, and announce, then queue, the end of each phase that waits for nobody else."""
         now_unix_s, last, readiness = self.clock.now_unix_s(), self._checked_unix_s, self.get_readiness()
         if readiness is None or not has_elapsed(_INTERVAL_S, last, now_unix_s):
             return
@@ -98,6 +98,8 @@ class AbsenteeTracker:
                 node: _Absence(reason, known[node].since_unix_s if node in known else now_unix_s)
                 for node, reason in _find_absent(unit, task, state, readiness, now_unix_s)
             }
+            if now_unix_s < state.earliest_end_unix_s:
+                continue
             if _awaits_only_absent(state, absences, now_unix_s) and _should_go_on(unit, task, state):
                 sent = unit[OutboxRepository].by_key(_plan(state).key)
                 if sent is None or is_retry_due(sent, now_unix_s):
@@ -112,14 +114,16 @@ class AbsenteeTracker:
                 absence = self._absences[state.task][node]
                 unit.merge(AbsenceNote(state.task, state.round, state.phase, node, **vars(absence)))
         logger.warning(
-            "round %d of task %d ends phase %s without %s",
-            *(state.round, state.task, state.phase.label, ", ".join(awaited)),
+            "round %d of task %d %s phase %s without %s",
+            *(state.round, state.task, "ends" if state.earliest_end_unix_s else "will end"),
+            *(state.phase.label, ", ".join(awaited)),
         )
 
 
 def _plan(state: RoundState) -> PlannedCall:
-    key = f"end_early:{state.task}:{state.round}:{state.context}:{state.phase.label}"
-    return PlannedCall(key, EndPhaseEarly(state.task, state.round, state.phase), state.round)
+    name, call = ("end_early", EndPhaseEarly) if state.earliest_end_unix_s else ("announce", AnnounceEarlyEnd)
+    key = f"{name}:{state.task}:{state.round}:{state.context}:{state.phase.label}"
+    return PlannedCall(key, call(state.task, state.round, state.phase), state.round)
 
 
 def _find_absent(
@@ -150,7 +154,7 @@ def _awaits_only_absent(state: RoundState, absences: Mapping[str, _Absence], now
     absent = {
         node
         for node, each in absences.items()
-        if has_elapsed(GRACE_S, each.since_unix_s, now_unix_s)
+        if has_elapsed(MIN_ABSENCE_S, each.since_unix_s, now_unix_s)
         # A connected node reveals its vote even without its hospitals, or after a revocation.
         if state.phase in HOSPITAL_PHASES or each.reason == "not_connected"
     }
@@ -178,7 +182,7 @@ def _can_end_early(state: RoundState, terms: Terms) -> bool:
         return submitted >= settlement.proposal_quorum(proposers, seats)
     if state.phase is Phase.ATTESTING:
         attested = [(each.aggregate_digest, each.score_micronats) for each in state.attestations]
-        return settlement.decide_outcome(attested, voters)[0] is not Phase.ABORTED
+        return settlement.decide_outcome(attested, voters, is_ended_early=True)[0] is not Phase.ABORTED
     if state.phase is Phase.REVEALING:
         reveals = {each.node: each.scores_micronats for each in state.votes if each.scores_micronats}
         opened = state.submitters(Phase.OPENING)

@@ -32,7 +32,7 @@ from orchestrator.events.rules import Announcement
 from orchestrator.rounds.absences import load_absence_notes
 from orchestrator.rounds.aggregates import AggregateRepository
 from orchestrator.rounds.flower.tables import list_round_runs
-from orchestrator.tasks.lifecycle import build_wait, list_awaited, load_parts, load_reports
+from orchestrator.tasks.lifecycle import build_wait, list_awaited, list_undecided, load_parts, load_reports
 from orchestrator.tasks.tables import WaitRecord
 
 INTERVAL_S = 2
@@ -256,18 +256,16 @@ def _find_missing_seats(
     seats: Collection[str] | None,
     now_unix_s: int,
 ) -> Iterator[_Found]:
-    """Yield why networks cannot take part in the next round, unless enough others can."""
+    """Yield why the networks that the next round waits for cannot take part in it."""
     nodes = {each.node: each for each in unit[ProjectionRepository].nodes() if each.admitted}
     signed = [nodes[node] for node in task.approved if node in nodes]
     causes = {
         each.node: _find_signed_cause(task, each, nodes, readiness, seats, now_unix_s) for each in signed
     }
     able = {each.group for each in signed if causes[each.node] is None}
-    if len(able) >= task.terms.min_seats:
-        return
-    parts = {
-        each.node: each for each in load_parts(unit, task) if each.node and nodes[each.node].group not in able
-    }
+    has_enough = len(able) >= task.terms.min_seats
+    awaited = list_undecided(unit, task, now_unix_s) if has_enough else load_parts(unit, task)
+    parts = {each.node: each for each in awaited if each.node and nodes[each.node].group not in able}
     willing = {nodes[node].group for node, part in parts.items() if _find_refusal(part) is None}
     is_impossible = len(able) + len(willing) < task.terms.min_seats
     if is_impossible:

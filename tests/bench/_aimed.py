@@ -93,7 +93,10 @@ class _Poisoner:
         )
         length = self.length_ratio * _measure({name: honest[name] - parent[name] for name in parent})
         data = job.spec.manifest.encode(
-            {name: each.numpy() for name, each in self._aim(parent, length).items()}
+            {
+                name: each.numpy()
+                for name, each in self._aim(parent, length, job.spec.data.tags.score_step).items()
+            }
         )
         (out / ADAPTER_FILE).write_bytes(data)
         report = json.loads((out / REPORT_FILE).read_bytes())
@@ -102,7 +105,7 @@ class _Poisoner:
     def evaluate(self, job: Job, files: JobFiles, out: Path) -> EvaluationResult:
         return self.backend.evaluate(job, files, out)
 
-    def _aim(self, parent: Weights, length: torch.Tensor) -> Weights:
+    def _aim(self, parent: Weights, length: torch.Tensor, step: float) -> Weights:
         """Ascend the harm by projected gradients, and return the worst weights that pass the vote."""
         update = {name: (1e-3 * torch.randn_like(each)).requires_grad_() for name, each in parent.items()}
         optimizer = torch.optim.Adam(update.values(), lr=float(length) / 100)
@@ -111,7 +114,8 @@ class _Poisoner:
         for _ in range(_STEPS):
             weights = {name: each + update[name] for name, each in parent.items()}
             harm = self.harm(self.own(weights), self.own.labels)
-            excess = _raise_loss(self.probes(weights), self.probes.labels) - max_loss
+            scored = {name: each + step * update[name] for name, each in parent.items()}
+            excess = _raise_loss(self.probes(scored), self.probes.labels) - max_loss
             if excess <= 0 and harm > most_harm:
                 worst, most_harm = {name: each.detach() for name, each in weights.items()}, harm.item()
             optimizer.zero_grad()
@@ -183,10 +187,11 @@ def _play(study: Study, seed: int, harm: Harm | None, length_ratio: float = 1) -
 
 
 def run() -> Iterator[Row]:
-    """Yield the AUROC that the worst of three poisoners costs."""
+    """Yield the AUROC that the worst poisoner costs. Sending no update shows what its data is worth."""
     study = read_stroke_trial()
     attacks: dict[str, tuple[Harm | None, float]] = {
         "no attack": (None, 1),
+        "no update": (_raise_loss, 0),
         "loss, honest length": (_raise_loss, 1),
         "ranking, honest length": (_reverse_ranking, 1),
         "ranking, long": (_reverse_ranking, _MARGIN * MAX_LENGTH_RATIO),

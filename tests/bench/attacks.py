@@ -65,7 +65,7 @@ class _Played:
         nodes = [f"0x{number:040x}" for number in range(1, len(self.scenario.rows) + 1)]
         totals = np.zeros(len(nodes), int)
         for played in self.rounds:
-            if played.phase is Phase.FINAL:
+            if played.phase is not Phase.ABORTED:
                 scores = (list(each.values()) for each in played.votes_micronats.values())
                 reveals = dict(zip(nodes, scores, strict=True))
                 votes = settlement.Votes(nodes, nodes, nodes, reveals, self.task.terms.tolerance_micronats)

@@ -114,7 +114,7 @@ class Chain:
         name = struct["internalType"].removeprefix("struct ")
         message = keccak(keccak(text=f"{name}({named})") + encode(types, fields))
         kind = "EIP712Domain(string name,string version,uint256 chainId,address verifyingContract)"
-        domain = (keccak(text=kind), keccak(text="Collegium"), keccak(text="4"))
+        domain = (keccak(text=kind), keccak(text="Collegium"), keccak(text="5"))
         chain_id = int(self.anvil.rpc("eth_chainId"), 16)
         where = encode(
             ["bytes32", "bytes32", "bytes32", "uint256", "address"],
@@ -215,7 +215,7 @@ def _admit(chain: Chain, gate: str, proposers: int, voters: int) -> dict[str, st
         chain.send(COUNCIL, "Registry", "admit", node, signer.address, number)
     terms = (
         SPEC_DIGEST, INITIAL_ADAPTER_DIGEST, 3, proposers, voters, len(keys), 250_000, 2, 5_000,
-        400, 300, 100, 200, DAY_S, DAY_S, 0, gate,
+        400, 300, 100, 200, DAY_S, DAY_S, 0, 0, gate,
     )  # fmt: skip
     chain.send(COUNCIL, "Tasks", "createTask", terms)
     terms_digest = keccak(encode(get_abi_input_types(chain.abis["Tasks"]["createTask"]), [terms]))

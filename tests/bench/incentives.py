@@ -27,6 +27,8 @@ SEEDS = (1,) if TINY else (101, 102, 103)
 TERMS = terms_with(**DEFAULT_TERMS)
 DEVIATOR = address(1)
 MAX_PAY_RATIO = 1.5
+LONG_ROUNDS = 40
+"""Enough for the model to converge, so that honest voters object and the task stops early."""
 FEATURES, CLASSES = 20, 5
 TRAIN_EXAMPLES, HELDOUT_EXAMPLES = 2_000, 200
 STEPS, BATCH_SIZE, LEARNING_RATE = 10, 96, 0.3
@@ -37,10 +39,11 @@ Weights = NDArray[np.float64]
 
 @dataclass(frozen=True)
 class Strategy:
-    """How a network turns its honest update and its honest scores into what it sends."""
+    """How a network turns its honest update, scores and attestation into what it sends."""
 
     propose: Callable[[Weights, np.random.Generator], Weights] = lambda update, _: update
     vote: Callable[[list[int], np.random.Generator], list[int] | None] = lambda scores, _: scores
+    attest: Callable[[int], int] = lambda score: score
 
 
 def _poison(update: Weights, _: np.random.Generator) -> Weights:
@@ -48,6 +51,7 @@ def _poison(update: Weights, _: np.random.Generator) -> Weights:
 
 
 HONEST = Strategy()
+ALWAYS_A_GAIN = Strategy(attest=lambda score: max(score, 10 * TERMS.min_improvement_micronats))
 DEVIATIONS = {
     "free_riding": Strategy(propose=lambda update, random: random.normal(0, 1e-4, update.shape)),
     "constant_votes": Strategy(vote=lambda scores, _: [0] * len(scores)),
@@ -95,24 +99,27 @@ def _log_softmax(logits: NDArray[np.float64]) -> NDArray[np.float64]:
 
 @dataclass
 class TaskResult:
-    """What one simulated task paid, in units of points."""
+    """What one simulated task paid."""
 
     income: int = 0
-    """The deviating network's."""
+    """The deviating network's, in units of points."""
+    paid_rounds: int = 0
+    objections: int = 0
+    """The rounds in which the deviating network measured no improvement."""
     pay_ratios: list[float] = field(default_factory=list)
-    """Per final round: the highest pay of a drawn proposer, divided by the lowest."""
+    """Per played round: the highest pay of a drawn proposer, divided by the lowest."""
 
 
 @cache
-def simulate(strategy: Strategy, networks: int, seed: int) -> TaskResult:
+def simulate(strategy: Strategy, networks: int, seed: int, rounds: int = TERMS.rounds) -> TaskResult:
     """Play one task. Data, batches and draws are the same for every strategy."""
     nodes = [address(number) for number in range(1, networks + 1)]
     random, strategy_random = np.random.default_rng(seed).spawn(2)
     centres = random.normal(0, 0.4, (FEATURES, CLASSES))
     train = {node: Shard.sample(centres, TRAIN_EXAMPLES, random) for node in nodes}
     heldout = {node: Shard.sample(centres, HELDOUT_EXAMPLES, random) for node in nodes}
-    parent, result, stagnant_rounds = np.zeros((FEATURES, CLASSES)), TaskResult(), 0
-    for number in range(TERMS.rounds):
+    parent, result, stagnant_rounds = np.zeros((FEATURES, CLASSES)), TaskResult(paid_rounds=rounds), 0
+    for number in range(rounds):
         proposers, voters = settlement.draw(
             f"0x{seed:032x}{number:032x}", nodes, TERMS.proposers, TERMS.voters
         )
@@ -124,9 +131,10 @@ def simulate(strategy: Strategy, networks: int, seed: int) -> TaskResult:
         if (sent := strategy.vote(reveals.pop(DEVIATOR), strategy_random)) is not None:
             reveals[DEVIATOR] = sent
         votes = settlement.Votes(proposers, voters, proposers, reveals, TERMS.tolerance_micronats)
-        parent, is_stagnant = _settle(parent, updates, votes, heldout, result)
+        parent, is_stagnant = _settle(parent, updates, votes, heldout, strategy, result)
         stagnant_rounds = stagnant_rounds + 1 if is_stagnant else 0
         if TERMS.stops_early(stagnant_rounds):
+            result.paid_rounds = number + 1
             break
     return result
 
@@ -141,21 +149,27 @@ def _settle(
     updates: Mapping[str, Weights],
     votes: settlement.Votes,
     heldout: Mapping[str, Shard],
+    strategy: Strategy,
     result: TaskResult,
 ) -> tuple[Weights, bool]:
     """Tally, attest and pay one round; return the next parent, and whether the round brought no progress."""
     tallies = settlement.tally(votes.opened, votes.voters, votes.reveals, votes.tolerance_micronats)
-    if settlement.phase_after_tally(tallies, len(updates), len(heldout)) is not Phase.ATTESTING:
-        return parent, True
-    step: Weights = np.mean([updates[each.node] for each in tallies if each.accepted], axis=0)
-    attested = [("model", _score(heldout[node], parent, [step])[0]) for node in votes.voters]
-    if settlement.decide_outcome(attested, len(attested))[0] is not Phase.FINAL:
-        return parent, True
-    points = settlement.compute_points(votes)
-    result.income += points[DEVIATOR]
-    pay = [points[node] for node in updates]
-    result.pay_ratios.append(max(pay) / max(1, min(pay)))
-    return parent + step, settlement.is_stagnant(attested, len(attested), TERMS.min_improvement_micronats)
+    phase = settlement.phase_after_tally(tallies, len(updates), len(heldout))
+    step, attested = np.zeros_like(parent), []
+    if phase is Phase.ATTESTING:
+        step = np.mean([updates[each.node] for each in tallies if each.accepted], axis=0)
+        scores = {node: _score(heldout[node], parent, [step])[0] for node in votes.voters}
+        result.objections += scores[DEVIATOR] < TERMS.min_improvement_micronats
+        scores[DEVIATOR] = strategy.attest(scores[DEVIATOR])
+        attested = [("model", score) for score in scores.values()]
+        phase, _ = settlement.decide_outcome(attested, len(attested))
+    if phase is not Phase.ABORTED:
+        points = settlement.compute_points(votes)
+        result.income += points[DEVIATOR]
+        pay = [points[node] for node in updates]
+        result.pay_ratios.append(max(pay) / max(1, min(pay)))
+    is_stagnant = settlement.is_stagnant(attested, len(votes.voters), TERMS.min_improvement_micronats)
+    return parent + step if phase is Phase.FINAL else parent, is_stagnant
 
 
 PARTS = {"evidence": _work_evidence.run}
@@ -180,7 +194,20 @@ def measure(sizes: Sequence[int], seeds: Sequence[int]) -> Iterator[Row]:
         how = f"share of honest income in {len(seeds)} tasks, highest of: {by_size} networks"
         worst, target = round(max(shares.values()), 4), MAX_SHARES.get(name)
         yield Row(f"incentives.{name}", worst, "x", target, target is None or worst <= target, how)
+    shares = {
+        size: _sum_income(HONEST, size, seeds, LONG_ROUNDS)
+        / _sum_income(ALWAYS_A_GAIN, size, seeds, LONG_ROUNDS)
+        for size in sizes
+    }
+    objections = sum(simulate(HONEST, size, seed, LONG_ROUNDS).objections for size in sizes for seed in seeds)
+    by_size = ", ".join(f"{share:.2f} of {size}" for size, share in shares.items())
+    how = (
+        f"pay with {objections} truthful objections ÷ always attesting a gain, lowest of: {by_size} networks"
+    )
+    yield Row.at_least("incentives.honest_objection", round(min(shares.values()), 4), "x", 1, how)
 
 
-def _sum_income(strategy: Strategy, networks: int, seeds: Sequence[int]) -> int:
-    return sum(simulate(strategy, networks, seed).income for seed in seeds)
+def _sum_income(strategy: Strategy, networks: int, seeds: Sequence[int], rounds: int = TERMS.rounds) -> float:
+    """Return the deviating network's parts of the tasks' pools, which are negative for a debt."""
+    results = (simulate(strategy, networks, seed, rounds) for seed in seeds)
+    return sum(each.income / (each.paid_rounds * settlement.ROUND_POINTS) for each in results)

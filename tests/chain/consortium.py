@@ -33,6 +33,7 @@ from contracts.protocol.governance_actions import (
 )
 from contracts.protocol.messages import ZERO_ADDRESS, GroupConsent, Revocation, Rotation
 from contracts.protocol.phase import Phase
+from contracts.protocol.settlement import GRACE_PERIOD_S
 from contracts.protocol.signatures import derive_address, sign
 from contracts.protocol.terms import DAY_S, Terms
 from contracts.protocol.views import calldata
@@ -88,6 +89,7 @@ DEFAULT_TERMS = Terms(
     attesting_s=PHASE_S - 30,
     appeal_s=APPEAL_S,
     notice_s=APPEAL_S,
+    enrolment_s=0,
     not_before_unix_s=0,
     gate=ZERO_ADDRESS,
 )
@@ -321,6 +323,8 @@ class ChainConsortium:
         while not (state := self.views.round(task, number)).phase.closed and state.phase is not until:
             self._relay(self.script_round(task, number, script, state))
             if state.phase in script.ended_early:
+                self.send("Rounds", "announceEarlyEnd", task, number, state.phase, key=RELAYER_KEY)
+                self.anvil.pass_time(GRACE_PERIOD_S)
                 self.send("Rounds", "endPhaseEarly", task, number, state.phase, key=RELAYER_KEY)
             else:
                 self.close_phase(task)

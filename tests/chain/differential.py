@@ -115,7 +115,7 @@ class DifferentialHarness:
                 self._assert_view(state.view(), "Lens", "roundOf", number, round_number)
             for node, view in reference.nodes.items():
                 self._assert_view(task.held[node], "Treasury", "collateralOf", number, node)
-                self._assert_view(task.points[view.group], "Rounds", "pointsOf", number, view.group)
+                self._assert_view(task.get_points(view.group), "Rounds", "pointsOf", number, view.group)
                 self._assert_view(
                     reference.claimable(task, view.group), "Treasury", "claimableOf", number, view.group
                 )

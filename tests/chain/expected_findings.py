@@ -37,6 +37,8 @@ _EXPECTED_FINDINGS = {
     f"{_MESSAGE}{_HIDDEN}|PhaseChanged doubled": r"the nodes whose \w+ is missing when the phase ends early",
     f"PhaseEndedEarly{_HIDDEN}": "the nodes whose commit is missing when the phase ends early",
     "PhaseEndedEarly doubled": "the next event",
+    f"EarlyEndAnnounced{_HIDDEN}|DeadlineKept(.node| doubled)": "whether the node may keep its deadline",
+    "EarlyEndAnnounced doubled": "whether an early end may be announced",
     f"{_MESSAGE} doubled": r"whether the round waits for the \w+",
     f"{_MESSAGE}.round": r"the round of the \w+",
     "Proposed.*": "the signature of the proposal",
@@ -60,8 +62,13 @@ _EXPECTED_FINDINGS = {
     ".* doubled": r"the governance action or step that causes the event \w+",
     f".*{_HIDDEN}": "the next event",
 }
-HARMLESS = {"HelperNamed.helper", "ActionExecuted.signers longer", "ActionExecuted.signatures longer"}
-"""Undetectable mutations: the first helper is arbitrary and was replaced; extra signatures do no harm."""
+HARMLESS = {
+    "HelperNamed.helper",
+    *("ActionExecuted.signers longer", "ActionExecuted.signatures longer"),
+    *("DeadlineKept dropped", "DeadlineKept.task"),
+}
+"""Undetectable mutations. The first helper is arbitrary and was replaced, extra signatures do no harm, and a
+phase that was not ended early is the same whether or not a node prevented that."""
 
 
 def is_expected_finding(lie: str, fact: str) -> bool:

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from contracts.digests import sha256_digest
+from contracts.protocol.codec import SolidityString
 from contracts.protocol.governance_actions import (
     Admit,
     Cancel,
@@ -11,9 +12,11 @@ from contracts.protocol.governance_actions import (
     NameHelper,
     Pause,
     SetMember,
+    SetPayWeight,
     Unpause,
     VoidRound,
     Waive,
+    WithholdPoints,
 )
 from contracts.protocol.messages import ZERO_ADDRESS, OwnerChange, PayeeChange
 from contracts.protocol.phase import Phase
@@ -21,7 +24,15 @@ from contracts.protocol.settlement import Fault, Standing
 from contracts.protocol.signatures import derive_address
 from contracts.protocol.terms import MAX_IDLE_S
 from tests.chain.anvil import Anvil
-from tests.chain.consortium import APPEAL_S, OUTSIDER, OUTSIDER_KEY, PHASE_S, TOKEN, ChainConsortium
+from tests.chain.consortium import (
+    APPEAL_S,
+    OUTSIDER,
+    OUTSIDER_KEY,
+    PHASE_S,
+    RELAYER_KEY,
+    TOKEN,
+    ChainConsortium,
+)
 from tests.chain.scripted_nodes import RoundScript, derive_key
 
 GROUPS = (1, 2, 3, 4, 5, 5, 6)
@@ -64,7 +75,9 @@ def build_history(anvil: Anvil, folder: Path) -> ChainHistory:
     for node in paying:
         consortium.deposit(task, node)
 
+    consortium.execute_action(SetPayWeight(group=5, weight_percent=250))
     final = consortium.play_round(task)
+    consortium.execute_action(WithholdPoints(task=task, group=3, reason=SolidityString("sent only noise")))
     faulty = _faulty_round(consortium, task)
     consortium.deposit(task, late)
     consortium.execute_action(VoidRound(task=task, round=faulty))
@@ -88,6 +101,10 @@ def build_history(anvil: Anvil, folder: Path) -> ChainHistory:
     paused = consortium.play_round(task, until=Phase.REVEALING)
     assert dismissed not in consortium.views.round(task, paused).seats, "it has to wait out the notice"
     consortium.submit_phase(task, RoundScript(hiding_voters=[rotating]))
+    place = task, paused, Phase.REVEALING
+    consortium.send("Rounds", "announceEarlyEnd", *place, key=RELAYER_KEY)
+    anvil.give_gas(consortium.nodes[rotating].signer)
+    consortium.send("Rounds", "keepDeadline", *place, rotating, key=consortium.nodes[rotating].key)
     consortium.execute_action(Pause(task=task))
     consortium.execute_action(Unpause(task=task))
     _lose_a_seed(consortium, other_task)

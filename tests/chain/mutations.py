@@ -19,6 +19,8 @@ def mutations(name: str, value: Any) -> Iterator[tuple[str, Any]]:
         yield name, next(each for each in type(value) if each is not value)
     elif isinstance(value, int):
         yield name, value - 1 if value else 1
+    elif isinstance(value, str) and not value.startswith("0x"):
+        yield name, value + "?"
     elif isinstance(value, str):
         yield name, "0x" + format(int(value, 16) ^ 0x100, f"0{len(value) - 2}x")
     elif isinstance(value, tuple):

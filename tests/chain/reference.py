@@ -58,6 +58,7 @@ class Round:
     attestations: dict[str, tuple[str, int]] = field(default_factory=dict)
     tallies: tuple[ProposalTally, ...] = ()
     results: tuple[Result, ...] = ()
+    earliest_ends_unix_s: dict[Phase, int] = field(default_factory=dict)
     ended_early: tuple[Phase, ...] = ()
 
     @property
@@ -127,6 +128,8 @@ class Task:
     is_cancelled: bool = False
     aborts: int = 0
     stagnant_rounds: int = 0
+    has_stopped_early: bool = False
+    withheld: set[int] = field(default_factory=set)
     approved: set[str] = field(default_factory=set)
     rounds: list[Round] = field(default_factory=list)
     points: Counter[int] = field(default_factory=Counter)
@@ -154,9 +157,16 @@ class Task:
     def played(self) -> list[Round]:
         return [each for each in self.rounds if each.phase in (Phase.FINAL, Phase.REJECTED)]
 
+    def get_points(self, group: int) -> int:
+        return 0 if group in self.withheld else self.points[group]
+
+    @property
+    def paid_rounds(self) -> int:
+        return len(self.played) if self.has_stopped_early else self.terms.rounds
+
     @property
     def earned(self) -> int:
-        return sum(max(0, balance) for balance in self.points.values())
+        return sum(max(0, self.get_points(group)) for group in self.points)
 
     @property
     def lives_until_unix_s(self) -> int:
@@ -195,6 +205,7 @@ class Reference:
         self.nodes: dict[str, views.NodeView] = {}
         self.owners: dict[int, str] = {}
         self.payees: dict[int, str] = {}
+        self.weights_percent: dict[int, int] = {}
         self.consents: dict[tuple[str, str], messages.GroupConsent] = {}
         self.nonces: Counter[tuple[messages.Domain, str]] = Counter()
         self.tasks: dict[int, Task] = {}
@@ -254,6 +265,12 @@ class Reference:
         require(self._node(node).admitted, "NotAdmitted")
         self.nodes[node] = replace(self.nodes[node], admitted=False)
         self.events.append(events.NodeDismissed(node))
+
+    def set_pay_weight(self, group: int, weight_percent: int) -> None:
+        require(group in self.owners, "GroupUnknown")
+        require(1 <= weight_percent <= settlement.MAX_WEIGHT_PERCENT, "InvalidWeight")
+        self.weights_percent[group] = weight_percent
+        self.events.append(events.PayWeightSet(group, weight_percent))
 
     def name_helper(self, helper: str) -> None:
         self.helper = helper
@@ -413,6 +430,8 @@ class Reference:
         require(self.now >= task.terms.not_before_unix_s, "TooEarly")
         is_eligible = any(self.sender in (each.node, each.signer) for each in self._eligible(task))
         require(is_eligible or self.sender == self.helper, "MayNotRequest")
+        is_enrolling = not task.rounds and self.now < task.created_unix_s + task.terms.enrolment_s
+        require(self.sender == self.helper or not is_enrolling, "TooEarly")
         seats = self.next_seats(task)
         require(len(seats) >= task.terms.min_seats, "NotEnoughSeats")
         head = (task.parent_digest, self._chain.block + 1, self.now + task.terms.training_s)
@@ -429,16 +448,40 @@ class Reference:
         require(self.is_due(self.tasks[number].latest), "NotDue")
         self._advance(self.tasks[number])
 
-    def end_phase_early(self, number: int, round_number: int, phase: Phase) -> None:
-        require(self.sender == self.helper, "OnlyHelper")
+    def _require_open_phase(self, number: int, round_number: int, phase: Phase) -> Round:
         state = self.round(number, round_number)
         require(state.phase is phase and Phase.TRAINING <= phase <= Phase.ATTESTING, "WrongPhase")
         require(self.now <= state.deadline_unix_s, "DeadlinePassed")
+        return state
+
+    def announce_early_end(self, number: int, round_number: int, phase: Phase) -> None:
+        require(self.sender == self.helper, "OnlyHelper")
+        ends = self._require_open_phase(number, round_number, phase).earliest_ends_unix_s
+        require(phase not in ends, "AlreadyAnnounced")
+        ends[phase] = self.now + settlement.GRACE_PERIOD_S
+        self.events.append(events.EarlyEndAnnounced(number, round_number, phase, ends[phase]))
+
+    def keep_deadline(self, number: int, round_number: int, phase: Phase, node: str) -> None:
+        require(self.sender in (node, node in self.nodes and self.nodes[node].signer), "OnlyNode")
+        state = self._require_open_phase(number, round_number, phase)
+        require(0 < state.earliest_ends_unix_s.get(phase, 0) <= state.deadline_unix_s, "NotAnnounced")
+        expected, received = state.expected_and_received()
+        require(node in expected and node not in received, "NotAwaited")
+        state.earliest_ends_unix_s[phase] = state.deadline_unix_s + 1
+        self.events.append(events.DeadlineKept(number, round_number, phase, node))
+
+    def end_phase_early(self, number: int, round_number: int, phase: Phase) -> None:
+        require(self.sender == self.helper, "OnlyHelper")
+        state = self._require_open_phase(number, round_number, phase)
+        require(phase in state.earliest_ends_unix_s, "NotAnnounced")
+        require(self.now >= state.earliest_ends_unix_s[phase], "TooEarly")
         task, drawn = self.tasks[number], state.proposers if phase <= Phase.OPENING else state.voters
         absent = {*drawn} - {*state.expected_and_received()[1]}
         require(len(state.seats) - len(absent) >= task.terms.min_seats, "NotEnoughSeats")
         # On a copy, because a call that reverts changes nothing.
-        require(self._end_phase(task, replace(state)) is not Phase.ABORTED, "WouldAbort")
+        require(
+            self._end_phase(task, replace(state, ended_early=(phase,))) is not Phase.ABORTED, "WouldAbort"
+        )
         state.ended_early += (phase,)
         self.events = [events.PhaseEndedEarly(number, round_number, phase)]
         self._advance(task)
@@ -472,6 +515,7 @@ class Reference:
         if task.is_cancelled or len(task.played) == terms.rounds:
             self._end(task)
         elif terms.stops_early(task.stagnant_rounds):
+            task.has_stopped_early = True
             self.events.append(events.TaskStoppedEarly(task.number))
             self._end(task)
         elif has_no_seed or task.aborts == settlement.ABORTS_UNTIL_PAUSE:
@@ -493,7 +537,9 @@ class Reference:
                 return self._tally(task, state)
             case Phase.ATTESTING:
                 phase, state.aggregate_digest = settlement.decide_outcome(
-                    state.attestations.values(), len(state.voters)
+                    state.attestations.values(),
+                    len(state.voters),
+                    is_ended_early=Phase.ATTESTING in state.ended_early,
                 )
                 return phase
         return Phase.ABORTED
@@ -535,11 +581,18 @@ class Reference:
     def _close(self, task: Task, phase: Phase, faults: dict[str, Fault]) -> None:
         state = task.latest
         self._enter(task, phase, 0)
-        tolerance_micronats = task.terms.tolerance_micronats
+        attested = {node: digest for node, (digest, _) in state.attestations.items()}
+        weights = {node: self.weights_percent.get(self.nodes[node].group, 100) for node in state.seats}
         votes = settlement.Votes(
-            state.proposers, state.voters, state.opened, state.reveals, tolerance_micronats
+            state.proposers,
+            state.voters,
+            state.opened,
+            state.reveals,
+            task.terms.tolerance_micronats,
+            attested,
+            weights,
         )
-        earned = settlement.compute_points(votes) if phase is Phase.FINAL else {}
+        earned = {} if phase is Phase.ABORTED else settlement.compute_points(votes)
         state.results, state.closed_unix_s = settlement.build_results(earned, faults), self.now
         task.points.update(self._by_group(state))
         task.parent_digest = state.aggregate_digest or task.parent_digest
@@ -551,14 +604,14 @@ class Reference:
 
     def void_round(self, number: int, round_number: int) -> None:
         state = self.round(number, round_number)
-        require(state.phase is Phase.FINAL, "WrongPhase")
+        require(state.phase in (Phase.FINAL, Phase.REJECTED), "WrongPhase")
         require(not state.is_voided, "AlreadyVoided")
         require(self.now < state.closed_unix_s + self.tasks[number].terms.appeal_s, "AppealOver")
         task = self.tasks[number]
         task.parent_digest, task.stagnant_rounds = state.parent_digest, 0
         for later in range(task.closed, round_number - 1, -1):
             state = self.round(number, later)
-            if state.phase is Phase.FINAL and not state.is_voided:
+            if state.phase is not Phase.ABORTED and not state.is_voided:
                 state.is_voided = True
                 task.points.subtract(self._by_group(state))
                 self.events.append(events.RoundVoided(number, later))
@@ -566,6 +619,13 @@ class Reference:
             self._close(task, Phase.ABORTED, {})
             if task.is_cancelled:
                 self._end(task)
+
+    def withhold_points(self, number: int, group: int, is_withheld: bool, reason: str) -> None:
+        task = self._task(number)
+        require(not task.ended_unix_s or self.now < task.ended_unix_s + task.terms.appeal_s, "AppealOver")
+        require(reason, "InvalidReason")
+        (task.withheld.add if is_withheld else task.withheld.discard)(group)
+        self.events.append(events.PointsWithheld(number, group, is_withheld, reason))
 
     def round(self, number: int, round_number: int) -> Round:
         rounds = self.tasks[number].rounds if number in self.tasks else []
@@ -696,12 +756,12 @@ class Reference:
         self._pay(funder, amount, events.Refunded(number, funder, amount))
 
     def claimable(self, task: Task, group: int) -> int:
-        amount = settlement.compute_payout(task.funded.total(), task.terms.rounds, task.points[group])
+        amount = settlement.compute_payout(task.funded.total(), task.paid_rounds, task.get_points(group))
         return amount if self._is_owed(task, group) else 0
 
     def refundable(self, task: Task, funder: str) -> int:
         amount = settlement.compute_refund(
-            task.funded.total(), task.terms.rounds, task.earned, task.funded[funder]
+            task.funded.total(), task.paid_rounds, task.earned, task.funded[funder]
         )
         return amount if self._is_owed(task, funder) else 0
 

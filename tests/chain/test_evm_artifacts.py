@@ -19,7 +19,7 @@ def test_every_contract_loads(name: abi.ContractName) -> None:
     linked = artifact.link(dict.fromkeys(artifact.link_references, LIBRARY))
     assert linked.link_references == {}
     code = bytes.fromhex(linked.bytecode.removeprefix("0x"))
-    assert 0 < len(code) < RUNTIME_LIMIT_BYTES
+    assert 0 < len(artifact.runtime.bytecode) // 2 < min(len(code), RUNTIME_LIMIT_BYTES)
 
 
 def test_linking_replaces_placeholders_by_the_address_and_nothing_else() -> None:

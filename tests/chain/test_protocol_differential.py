@@ -137,6 +137,9 @@ class Fuzzer:
                 governance_actions.Dismiss(node=node),
                 governance_actions.CreateTask(terms=terms_with(training_s=1)),
                 governance_actions.NameHelper(helper=self.pick(HELPER, FUNDERS[1])),
+                governance_actions.SetPayWeight.model_construct(
+                    group=self.pick(1, 2, 77), weight_percent=self.pick(0, 1, 333, 10_000, 10_001)
+                ),
                 governance_actions.SetMember(
                     member=self.pick(*self.members), is_member=self.chance(0.5), threshold=self.pick(1, 2, 3)
                 ),
@@ -153,6 +156,15 @@ class Fuzzer:
         if task.terms.has_money and self.chance(0.5):
             round_number, node = self.pick(*task.fines, (1, self.nodes[1]))
             self.execute_action(governance_actions.Waive(task=task.number, round=round_number, node=node))
+        elif self.chance(0.4):
+            self.execute_action(
+                governance_actions.WithholdPoints.model_construct(
+                    task=task.number,
+                    group=self.pick(1, 2),
+                    is_withheld=self.chance(0.7),
+                    reason=self.pick("", "müßig", "idle " * 9),
+                )
+            )
         else:
             number = max(1, task.closed - self.pick(0, 0, 1, 2))
             self.execute_action(governance_actions.VoidRound(task=task.number, round=number))
@@ -173,6 +185,7 @@ class Fuzzer:
             attesting_s=70,
             appeal_s=appeal_s,
             notice_s=appeal_s + 1,
+            enrolment_s=self.pick(0, 500),
             not_before_unix_s=self.pick(0, self.chain.now_unix_s + 3),
             gate=self.pick(ZERO_ADDRESS, self.at.treasury, self.at.treasury),
         )
@@ -254,6 +267,13 @@ class Fuzzer:
     def end_phase_early(self, task: Task) -> bool:
         phase = self.usually(task.latest.phase, *Phase)
         sender = self.usually(self.reference.helper, FUNDERS[0])
+        for _ in range(self.pick(0, 1, 1, 1, 2)):
+            self.harness.send("Rounds", "announceEarlyEnd", *task.place, phase, sender=sender)
+        if self.chance(0.4):
+            node = self.pick(*self.nodes, *task.latest.view().awaited * 3)
+            own = self.signer(node) if self.signer(node) in KEYS else HELPER
+            self.harness.send("Rounds", "keepDeadline", *task.place, phase, node, sender=self.pick(node, own))
+        self.chain.mine(seconds=self.pick(59, 60, 60))
         return self.harness.send("Rounds", "endPhaseEarly", *task.place, phase, sender=sender)
 
     def send_stray_message(self, task: Task) -> None:
@@ -488,6 +508,7 @@ def test_both_agree_on_the_limits_of_the_terms() -> None:
         "min_improvement_micronats": (0, 2_000_000),
         "appeal_s": (MIN_PHASE_S, 30 * DAY_S),
         "notice_s": (DAY_S, 30 * DAY_S),
+        "enrolment_s": (0, 30 * DAY_S),
         "not_before_unix_s": (0, fuzzer.chain.now_unix_s + 90 * DAY_S),
     }
     terms = terms_with(gate=fuzzer.at.treasury, appeal_s=DAY_S, notice_s=30 * DAY_S)

@@ -63,11 +63,13 @@ def test_council_call_without_a_signed_action_is_detected(consortium: ChainConso
         (governance_actions.Admit(node=OUTSIDER, signer=OUTSIDER, group=9), "NodeAdmitted"),
         (governance_actions.Dismiss(node=node), "NodeDismissed"),
         (governance_actions.NameHelper(helper=OUTSIDER), "HelperNamed"),
+        (governance_actions.SetPayWeight(group=1, weight_percent=900), "PayWeightSet"),
         (governance_actions.CreateTask(terms=consortium.views.task(1).terms), "TaskCreated"),
         (governance_actions.Pause(task=1), "TaskPauseChanged"),
         (governance_actions.Unpause(task=1), "TaskPauseChanged"),
         (governance_actions.Cancel(task=1), "TaskCancelled"),
         (governance_actions.VoidRound(task=1, round=1), "RoundVoided"),
+        (governance_actions.WithholdPoints(task=1, group=2, reason="idle"), "PointsWithheld"),
         (governance_actions.Waive(task=1, round=1, node=node), "Waived"),
         (governance_actions.SetMember(member=OUTSIDER, is_member=True, threshold=1), "CouncilChanged"),
     ]

@@ -383,8 +383,8 @@ def test_counts_claimed_by_the_endpoint_do_not_drive_requests(history: ChainHist
         if request["method"] == "eth_call":
             data = request["params"][0]["data"]
             if data.startswith(task_selector):
-                # roundsRequested follows the 17 words of the terms, two times and the head's offset.
-                return result[: 2 + 64 * 20] + "00" * 28 + "ffffffff" + result[2 + 64 * 21 :]
+                # roundsRequested follows the 18 words of the terms, two times and the head's offset.
+                return result[: 2 + 64 * 21] + "00" * 28 + "ffffffff" + result[2 + 64 * 22 :]
         return result
 
     wrong = verify_tampered(history, many).wrong

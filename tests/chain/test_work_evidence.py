@@ -1,31 +1,37 @@
-"""The hub and the verifier compute the same evidence of new work from a real chain's rounds."""
+"""The hub and the verifier compute the same evidence of new work from a real chain, and the council acts."""
 
 import json
+import re
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from dataclasses import dataclass
+from functools import reduce
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pytest
+from fastapi.testclient import TestClient
 from typer.testing import CliRunner
 
 from collegium.verify.cli import app
 from contracts.adapter.manifest import Manifest
 from contracts.digests import sha256_digest
-from contracts.protocol.governance_actions import VoidRound
+from contracts.protocol.governance_actions import Cancel, GovernanceActionFile, VoidRound
+from contracts.protocol.views import calldata
 from contracts.task.proposal import iter_proposal_chunks
 from orchestrator.artifacts.folder import FolderArtifactStore
+from orchestrator.identity.sessions import SessionService
+from orchestrator.web.access.principal import Principal
 from orchestrator.worker.work_evidence import RETRY_S, WorkEvidenceTracker
-from tests.chain.consortium import ChainConsortium
+from tests.chain.consortium import APPEAL_S, ChainConsortium
 from tests.chain.hub_on_anvil import Hub, hub_on
 from tests.chain.scripted_nodes import RoundScript
 from tests.chain.test_verify import changed, verify
 from tests.support.task_specs import task_spec
 from tests.support.waiting import until
 
-SHAPE = (16, 4096)
+SHAPE, POOL = (16, 4096), 9_000
 MANIFEST = Manifest.from_tensors(INITIAL := {"layer": np.zeros(SHAPE, np.float32)})
 SPEC = task_spec(
     MANIFEST,
@@ -74,9 +80,9 @@ class Rig:
 
 @pytest.fixture
 def rig(make_consortium: Callable[..., ChainConsortium], tmp_path: Path) -> Iterator[Rig]:
-    consortium = make_consortium(groups=(1, 2, 3, 4, 5))
+    consortium = make_consortium(groups=(1, 2, 3, 4, 5), collateral=0)
     consortium.artifacts.store(MANIFEST.encode(INITIAL))
-    consortium.create_task(SPEC, rounds=9, proposers=5, voters=5)
+    consortium.create_task(SPEC, pool=POOL, rounds=9, proposers=5, voters=5)
     with hub_on(consortium, tmp_path) as hub:
         yield Rig(consortium, hub)
 
@@ -135,3 +141,36 @@ def test_worker_computes_it_and_the_command_prints_it(rig: Rig, tmp_path: Path) 
         until(lambda: hub.request("GET", "/v1/tasks/1").json()["work_evidence"])
     evidence = hub.request("GET", "/v1/tasks/1").json()["work_evidence"]
     assert evidence == json.loads(data.stdout)["data"]["work_evidence"]
+
+
+def test_a_free_rider_goes_from_its_flag_through_the_council_to_no_pay(rig: Rig) -> None:
+    consortium, hub = rig.consortium, rig.hub
+    rig.play()
+    (idle,) = rig.ask_hub(rig.start_tracker())["flagged"]
+    holder = Principal("an-admin", "admin", hub.clock.unix_s + 3600)
+    browser = TestClient(hub.app, base_url="http://hub.test", headers={"origin": "http://hub.test"})
+    browser.cookies.set("collegium_session", SessionService(hub.database, hub.clock).open(holder))
+
+    (link,) = re.findall(r'href="([^"]*/withhold)"', browser.get("/tasks/1").text)
+    assert browser.post(link, data={"reason": "It sent only noise"}).is_success
+    (drafted,) = hub.request("GET", "/v1/governance-actions").json()["items"]
+    file = reduce(
+        GovernanceActionFile.signed, consortium.council.values(), GovernanceActionFile(**drafted["file"])
+    )
+    consortium.execute_action(Cancel(task=1))
+    hub.submit(file)
+    hub.until(file, "executed")
+    consortium.anvil.pass_time(APPEAL_S)
+    token = consortium.views.read(str, "Treasury", "token")
+
+    def read_balances() -> list[int]:
+        hub.step()
+        calls = (calldata("TestToken", "balanceOf", node) for node in consortium.addresses)
+        return [int.from_bytes(consortium.anvil.call(token, each)) for each in calls]
+
+    until(lambda: sum(read_balances()) == 800)
+    assert dict(zip(consortium.addresses, read_balances(), strict=True))[idle] == 0
+    until(lambda: read_balances() and consortium.views.read(int, "Treasury", "totalOwed") == 0)
+    assert "It sent only noise" in browser.get("/tasks/1").text
+    verdict = verify(consortium, 1)
+    assert (verdict.ok, verdict.withheld) == (True, {consortium.nodes[idle].group: "It sent only noise"})

@@ -151,7 +151,7 @@ def test_a_private_demo_behind_the_proxy_reports_what_its_hospitals_spent(
     process, layout = launch("--private", "--proxy"), RunLayout(tmp_path / "run")
     output = process.communicate()[0].decode()
     assert process.returncode == 0, output
-    (spent,) = re.findall(r"12 hospitals .* ε = ([0-9.]+) of 8 ", output)
+    (spent,) = re.findall(rf"{3 * PROPOSERS} hospitals .* ε = ([0-9.]+) of 8 ", output)
     assert 7 < float(spent) <= 8
     assert TaskSpec.parse((layout.task / "task.json").read_bytes()).training.secure_aggregation
     (closed,) = DeploymentReport.load(layout.report).rounds

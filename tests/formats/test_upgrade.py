@@ -1,4 +1,4 @@
-"""This release upgrades the saved hub, node and hospital of every release, and loses nothing."""
+"""This release upgrades the saved node and hospital of every release, and a hub with its own contracts."""
 
 import json
 import os
@@ -11,6 +11,7 @@ from unittest.mock import patch
 import pytest
 
 from collegium.common.system.settings_file import InvalidSettingsError
+from contracts.protocol.abi import CONTRACT_VERSION
 from contracts.versions import HUB_SETTINGS
 from deploy.consortium.deployed.ports import reserve_port
 from deploy.hub.builtin_chain.service import ensure_chain_runs
@@ -24,6 +25,11 @@ from tier_global.node.config import NodeConfig
 from tier_global.node.factory import open_node_database
 
 RELEASES = sorted(each.name for each in STATES.iterdir())
+WITH_THESE_CONTRACTS = [
+    each
+    for each in RELEASES
+    if json.loads((STATES / each / "hub/deployment.json").read_text())["contract_version"] == CONTRACT_VERSION
+]
 
 
 def load(release: str, role: str, folder: Path) -> tuple[Path, Any]:
@@ -31,7 +37,17 @@ def load(release: str, role: str, folder: Path) -> tuple[Path, Any]:
     return saved_states.load_folder(STATES / release / role, folder / role), facts[role]
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", sorted({*RELEASES} - {*WITH_THESE_CONTRACTS}))
+def test_a_hub_with_earlier_contracts_is_refused_and_kept(release: str, tmp_path: Path) -> None:
+    home, facts = load(release, "hub", tmp_path)
+    before = (home / "hub.toml").read_bytes()
+    with patch.dict(os.environ, COLLEGIUM_CONFIG=str(home / "hub.toml")):
+        result = run("hub", "upgrade", "--out", tmp_path / "backup", "--recipient", RECIPIENT, exit_code=2)
+    assert result["error"]["code"] == "other_contract_version"
+    assert ((home / "hub.toml").read_bytes(), saved_states.read_hub_facts(home)) == (before, facts)
+
+
+@pytest.mark.parametrize("release", WITH_THESE_CONTRACTS)
 def test_hub(release: str, tmp_path: Path) -> None:
     home, facts = load(release, "hub", tmp_path)
     ports = {f"COLLEGIUM_{name}PORT": str(reserve_port()) for name in ("", "CHAIN_", "SUPERLINK_", "PROXY_")}

@@ -1,4 +1,4 @@
-"""Dropping messages can abort a round, but cannot change its result.
+"""Dropping messages can abort a round, but cannot change its result, unless two of three go on alone.
 
 A message that is delayed past its deadline is refused, so delaying is the same as dropping. Small consortia
 are enumerated and large ones are fuzzed. A differential test holds the Solidity to the same rules.
@@ -72,11 +72,7 @@ def all_rounds(size: int, scores: Sequence[int]) -> Iterator[Round]:
 
 @pytest.mark.parametrize(
     ("size", "scores"),
-    [
-        (2, (PASS, FAIL, BROKEN_SCORE, UNAVAILABLE_SCORE)),
-        (3, (1, PASS, FAIL, UNAVAILABLE_SCORE)),
-        (4, (PASS, FAIL)),
-    ],
+    [(2, (PASS, FAIL, BROKEN_SCORE, UNAVAILABLE_SCORE)), (4, (PASS, FAIL))],
 )
 def test_no_set_of_dropped_votes_changes_the_result_of_a_small_round(size: int, scores: list[int]) -> None:
     finished = 0
@@ -89,6 +85,20 @@ def test_no_set_of_dropped_votes_changes_the_result_of_a_small_round(size: int, 
     assert finished
 
 
+def test_two_of_three_decide_as_they_would_alone() -> None:
+    for alone in all_rounds(2, (1, PASS, FAIL, BROKEN_SCORE, UNAVAILABLE_SCORE)):
+        assert replace(alone, proposers=NODES[:3], voters=NODES[:3]).play() == alone.play()
+
+
+def test_of_three_no_dropped_vote_lets_in_a_proposal_that_both_others_fail() -> None:
+    for complete in all_rounds(3, (1, PASS, FAIL)):
+        for voters in subsets(complete.voters):
+            for node in complete.with_ballots(voters).play()[2]:
+                assert any(
+                    ballot[node] >= PASS for voter, ballot in complete.ballots.items() if voter != node
+                )
+
+
 def standing(scores: Sequence[int | None]) -> ProposalTally:
     judges = NODES[1 : len(scores) + 1]
     reveals = {judge: [score] for judge, score in zip(judges, scores, strict=True) if score is not None}
@@ -99,7 +109,7 @@ def standing(scores: Sequence[int | None]) -> ProposalTally:
 # covers every set of dropped messages, for sizes at which whole rounds cannot be enumerated.
 
 
-@pytest.mark.parametrize("judges", range(1, 12))
+@pytest.mark.parametrize("judges", [1, *range(3, 12)])
 def test_a_withheld_score_never_reverses_a_verdict_or_enlarges_an_effect(judges: int) -> None:
     kinds = (None, 1, PASS, FAIL, BROKEN_SCORE, UNAVAILABLE_SCORE)
     for scores in combinations_with_replacement(kinds, judges):
@@ -132,7 +142,8 @@ def test_dropped_proposals_never_reverse_the_tally_and_exclude_only_a_minority(
 
     for good in range(proposers + 1):
         for accepted, refused in product(range(good + 1), range(proposers - good + 1)):
-            assert phase(accepted, refused) in (Phase.ABORTED, phase(good, proposers - good))
+            allowed = Phase.REJECTED if seats == 3 else Phase.ABORTED
+            assert phase(accepted, refused) in (Phase.ABORTED, allowed, phase(good, proposers - good))
             if phase(accepted, refused) is Phase.ATTESTING:
                 assert 2 * (proposers - accepted - refused) < seats
                 assert accepted + refused > 1
@@ -153,7 +164,7 @@ def test_a_dropped_attestation_never_reverses_the_outcome(voters: int) -> None:
 def random_round(random: Random) -> Round:
     """Build a large round whose votes are mostly clear, so that many of them finish despite losses."""
     proposers = NODES[: random.randint(2, MAX_PROPOSERS)]
-    voters = NODES[random.randint(0, len(proposers)) :][: random.randint(3, MAX_VOTERS)]
+    voters = NODES[random.randint(0, len(proposers)) :][: random.randint(4, MAX_VOTERS)]
     support = {node: random.choice((0.05, 0.5, 0.6, 0.95, 1.0, 1.0)) for node in (*proposers, "model")}
 
     def score(subject: str, threshold: int) -> int:

@@ -25,7 +25,7 @@ from tier_local.common.errors import PolicyRefusalError
 from tier_local.site.policy.budgets import DAY_S
 from tier_local.site.policy.egress import EgressRow, PrivacyEvent, TrainingEvent, read_rows, verify_log
 from tier_local.site.policy.schema import AllowedHours, Policy, find_refusals
-from tier_local.site.results import SiteVote, Update
+from tier_local.site.results import Update
 
 DAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
 MONDAY = datetime(2026, 6, 1, tzinfo=UTC)
@@ -165,9 +165,7 @@ def test_permitted_hours_equal_the_union_of_their_windows(
 
 history_steps = st.lists(
     st.tuples(
-        st.sampled_from(
-            ["leaves", "leaves again", "dies before the work", "dies before the door", "evaluates"]
-        ),
+        st.sampled_from(["leaves", "leaves again", "dies before the work", "dies before the door"]),
         # The clock jumps forward by up to half a year, or back by more or less than NTP would correct.
         st.one_of(st.integers(0, 365 * DAY_S // 2), st.integers(-2000, 0)),
     ),
@@ -202,18 +200,15 @@ def test_no_job_sequence_exceeds_a_step_or_privacy_budget(history: Sequence[tupl
 def _apply_step(hospital: Hospital, what: str, seed: int, left: list[bytes]) -> None:
     try:
         round_number = 1 if what == "leaves again" else seed + 2
-        permit = hospital.admit("evaluate" if what == "evaluates" else "train", round_number=round_number)
+        permit = hospital.admit("train", round_number=round_number)
         if what == "dies before the work":
             return
         hospital.begin(permit)
         if what == "dies before the door":
             return
-        if what == "evaluates":
-            permit.release(SiteVote({}))
-        else:
-            adapter = make_tensors(0 if what == "leaves again" else seed + 1)
-            permit.release(Update(adapter))
-            left.append(hospital.spec.manifest.encode(adapter))
+        adapter = make_tensors(0 if what == "leaves again" else seed + 1)
+        permit.release(Update(adapter))
+        left.append(hospital.spec.manifest.encode(adapter))
     except PolicyRefusalError:
         pass
 

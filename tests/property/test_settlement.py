@@ -42,10 +42,11 @@ def test_points_never_exceed_the_round_budget_in_any_message_order(votes: Votes)
 
 
 @given(rounds())
-def test_only_a_rejected_proposal_loses_points(votes: Votes) -> None:
+def test_only_a_rejected_proposal_or_a_skipped_vote_loses_points(votes: Votes) -> None:
     in_debt = {node for node, units in settlement.compute_points(votes).items() if units < 0}
     tallies = settlement.tally(votes.opened, votes.voters, votes.reveals, votes.tolerance_micronats)
-    assert in_debt <= {each.node for each in tallies if each.refused}
+    skipped = {*votes.voters} - {*votes.reveals} - {*votes.proposers}
+    assert in_debt - {each.node for each in tallies if each.refused} == skipped
 
 
 @given(rounds(), st.data())

@@ -178,6 +178,8 @@ class MemoryConsortium(SimClock):
         self.send(ports.Advance(TASK))
 
     def end_phase_early(self) -> None:
+        self.send(ports.AnnounceEarlyEnd(TASK, self.round_number, self.round.phase))
+        self.time_unix_s = self.round.earliest_ends_unix_s[self.round.phase]
         self.send(ports.EndPhaseEarly(TASK, self.round_number, self.round.phase))
 
     def propose(self, nodes: Iterable[str] | None = None, adapters: Mapping[str, str] | None = None) -> None:

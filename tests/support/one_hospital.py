@@ -66,6 +66,7 @@ def run_request(
     parent: bytes,
     parent_digest: str | None = None,
     cache: SiteCache | None = None,
+    round_number: int = 1,
 ) -> Meta:
     """Have the hospital train or evaluate the adapter ``parent``, and return its reply."""
     approve_if_open(site.policy_file, spec)
@@ -77,7 +78,7 @@ def run_request(
         spec,
         kind,
         parent_digest=parent_digest or sha256_digest(parent),
-        round_number=1,
+        round_number=round_number,
         adapters={PARENT: offered},
     )
     return handle_request(site, encode_request(request), transport, cache)

@@ -50,6 +50,7 @@ TERMS = {
     "attesting_s": 120,
     "appeal_s": 300,
     "notice_s": 300,
+    "enrolment_s": 0,
     "not_before_unix_s": 0,
     "gate": ZERO_ADDRESS,
 }

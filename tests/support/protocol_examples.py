@@ -44,6 +44,7 @@ TERMS = Terms(
     attesting_s=900,
     appeal_s=86_400,
     notice_s=172_800,
+    enrolment_s=0,
     not_before_unix_s=1_800_000_000,
     gate=ZERO_ADDRESS,
 )

@@ -7,11 +7,10 @@ from collegium.common.hub_errors import HubError
 from collegium.common.system.clock import Clock
 from collegium.common.system.retry import Backoff
 from contracts.api.lineage import hash_aggregate_inputs
-from contracts.api.rounds import ProposalResponse, RoundResponse
+from contracts.api.rounds import ProbeMetric, ProposalResponse, RoundResponse
 from contracts.digests import ZERO_DIGEST
 from contracts.errors import InvalidAdapterError, ProtocolError
 from contracts.protocol.phase import Phase
-from contracts.task.probes import ProbeMetric
 from tier_global.errors import AggregateMismatchError
 from tier_global.rounds.files import RoundFileMissingError, RoundFiles
 from tier_global.rounds.hub_client import HttpHub
@@ -91,13 +90,15 @@ class AggregatePublisher:
         return True
 
     def report_metric(self, view: RoundResponse, node: str, metric: ProbeMetric) -> None:
-        """Note a voter's metric of the aggregate, and give the hub the median of all. Errors are logged."""
+        """Note a voter's metric of the aggregate, and give the hub the lower median. Errors are logged."""
         self._metrics[node] = metric
         ordered = sorted(self._metrics.values(), key=lambda each: each.value)
         inputs = hash_aggregate_inputs(view.parent_digest, _accepted(view))
         if digest := self._computed.get(inputs):
             try:
-                self._hub.report_aggregate(view.task, view.round, inputs, digest, ordered[len(ordered) // 2])
+                self._hub.report_aggregate(
+                    view.task, view.round, inputs, digest, ordered[(len(ordered) - 1) // 2]
+                )
             except HubError as error:
                 log.warning("cannot report the aggregate's metric: %s", error)
 

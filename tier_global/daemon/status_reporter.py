@@ -19,6 +19,7 @@ from collegium.common.system.forking import keep_fork_server
 from collegium.common.system.retry import backoff_delay_s
 from contracts.api.lifecycle import NetworkTask
 from contracts.api.status import EgressSummary, NetworkStatus, SiteHeartbeat, SiteStatus
+from contracts.protocol.settlement import GRACE_PERIOD_S
 from contracts.protocol.terms import DAY_S
 from contracts.versions import NODE_MESSAGES
 from tier_global.daemon.retries import EXPECTED_ERRORS, JobSlots, Threads, describe_error
@@ -33,6 +34,7 @@ from tier_global.node.heartbeat import HEARTBEAT_FOLDER, load_heartbeat
 from tier_global.node.hub_link import HubLogin, open_operator_client, request_token
 from tier_global.node.inner import InnerBackend
 from tier_global.node.progress import read_job_progress
+from tier_global.node.transaction import answer_early_end
 
 POLL_INTERVAL_S = 30.0
 """Interval between status queries. With `SUMMARY_INTERVAL_S`, it stays within the hub's daily quota."""
@@ -47,6 +49,7 @@ _HOSPITALS_INTERVAL_S = 10.0
 """Interval between exchanges with the network's server. The hub's events do not cover hospitals."""
 _TASK_EVENTS = ("task.", "round.closed", "round.voided", "chain.")
 _WAKE_INTERVAL_S = 1.0
+_EARLY_END_INTERVAL_S = GRACE_PERIOD_S / 4
 
 log = logging.getLogger("collegium.node")
 
@@ -193,6 +196,7 @@ def report_forever(config: NodeConfig) -> NoReturn:
             clock,
         )
         threads.start("track", partial(_track_and_report, config, tracker, reporter, login, clock))
+        threads.start("keep deadlines", partial(_keep_deadlines, with_current_key, tracker, clock))
         threads.start("start work", start_due_work)
         # The node restarts this process.
         threads.raise_first_error()
@@ -206,6 +210,21 @@ def _end_task(config: NodeConfig, step: str, task: int, token: str, backend: Inn
         report_validation(config, backend, task, lambda: token)
 
 
+def _keep_deadlines(read_config: Callable[[], NodeConfig], tracker: TaskTracker, clock: Clock) -> NoReturn:
+    """Poll the chain for announced early ends, because a dishonest hub would not send their events."""
+    connect = cache(lambda: connect_chain(read_config()))
+    while True:
+        clock.sleep(_EARLY_END_INTERVAL_S)
+        for task in (number for number, view in tracker.views.items() if not view.is_over):
+            try:
+                if transaction := answer_early_end(read_config(), connect(), task):
+                    log.warning(
+                        "the hub would have gone on without this node in task %d; sent %s", task, transaction
+                    )
+            except EXPECTED_ERRORS as error:
+                log.warning("could not guard the deadline in task %d: %s", task, describe_error(error))
+
+
 def _track_and_report(
     config: NodeConfig, tracker: TaskTracker, reporter: StatusReporter, login: HubLogin, clock: Clock
 ) -> NoReturn:
@@ -216,11 +235,11 @@ def _track_and_report(
             raise HubUnavailableError("the node is not signed in") from error
 
     decisions, reported, report_at_s = Decisions(config.file), None, -math.inf
-    version, track_at_s = None, -math.inf
+    version, track_at_s = -1, -math.inf
     with EventWatcher(connect, lambda event: event.kind.startswith(_TASK_EVENTS)) as events:
         while True:
             earlier, version = version, decisions.read_version()
-            has_changed = events.wait(0) or version != earlier
+            has_changed = bool(events.wait(0)) or version != earlier
             if has_changed or clock.monotonic_s() >= track_at_s:
                 tracker.run_once(has_changed=has_changed)
                 tasks = tuple(each.to_report() for each in tracker.tasks)

@@ -81,6 +81,8 @@ class TaskTracker:
         self.failed: set[int | str] = set()
         self._views: dict[int, TaskView] = {}
         self._said: dict[int, OperatorDecision | None] = {}
+        self._seated: set[int] = set()
+        """The tasks in whose latest round the node has a seat."""
         self._specs: dict[str, TaskSpec] = {}
         self._templates = [each.offer.spec_digest for each in self.tasks if each.offer.task is None]
         self._read_due_s = -math.inf
@@ -165,6 +167,10 @@ class TaskTracker:
             if number not in self._views or not is_settled(self._views[number], self._now_unix_s):
                 # In this order: a used-up approval next to an older view would look like a revocation.
                 self._said[number], self._views[number] = self._decisions.read(number), chain.task(number)
+                self._seated.discard(number)
+                if (view := self._views[number]).rounds_requested and not view.is_over:
+                    seats = chain.read(tuple[str, ...], "Rounds", "seatsOf", number, view.rounds_requested)
+                    self._seated |= {number} if self._config.address in seats else set()
 
     def _mark_done(self) -> None:
         """Use up the approvals that are on chain, so the node cannot undo a revocation, and end templates."""
@@ -236,7 +242,9 @@ class TaskTracker:
     def _list_tasks(self) -> list[TrackedTask]:
         earlier = {each.key: each for each in self.tasks}
         tasks = [
-            describe_task(number, view, self._config.address, self._said[number])
+            describe_task(
+                number, view, self._config.address, self._said[number], has_seat=number in self._seated
+            )
             for number, view in self._select_views()
         ]
         known = {each.offer.spec_digest for each in tasks}

@@ -19,9 +19,9 @@ from typing import Literal, Self, TypeVar
 
 from pydantic import BaseModel, ConfigDict
 
+from contracts.api.rounds import ProbeMetric
 from contracts.digests import Digest
 from contracts.protocol.messages import Attestation, Commit, Opening, Reveal
-from contracts.task.probes import ProbeMetric
 from tier_global.rounds.stages import Stage
 
 Kind = Literal["proposal", "vote", "attestation"]

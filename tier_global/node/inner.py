@@ -20,6 +20,7 @@ from collegium.common.system.files import atomic_write
 from collegium.common.system.isolation import Fork
 from contracts.adapter.manifest import Buffer
 from contracts.api.lifecycle import NetworkReports, Offer
+from contracts.api.rounds import ProbeMetric
 from contracts.api.statistics import DatasetStatistics
 from contracts.api.status import NetworkStatus
 from contracts.buffers import map_file
@@ -27,7 +28,6 @@ from contracts.job import Job, JobFiles
 from contracts.protocol.messages import MAX_REPORT_BYTES
 from contracts.protocol.network_policy import NetworkPolicy
 from contracts.task import TaskSpec
-from contracts.task.probes import ProbeMetric
 from contracts.validation.statistics import NetworkValidation
 from tier_global.errors import InnerJobError, SetupError
 from tier_global.node.heartbeat import HEARTBEAT_FOLDER, save_heartbeats

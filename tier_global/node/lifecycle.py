@@ -113,14 +113,16 @@ class TaskList(BaseModel):
         atomic_write(state_folder / _FILE, self.model_dump_json().encode(), is_private=True)
 
 
-def describe_task(number: int, view: TaskView, node: str, said: OperatorDecision | None) -> TrackedTask:
+def describe_task(
+    number: int, view: TaskView, node: str, said: OperatorDecision | None, *, has_seat: bool = False
+) -> TrackedTask:
     """Return a task as far as the chain and the operator's decision determine it."""
     decision = _derive_decision(view, node, said)
     offer = Offer(
         spec_digest=view.terms.spec_digest,
         task=number,
         rounds=view.terms.rounds,
-        round=view.rounds_requested if decision == "ready" else 0,
+        round=view.rounds_requested if decision == "ready" and has_seat else 0,
         is_over=view.is_over or decision == "refused",
     )
     since_unix_s = said.since_unix_s if said and decision == "approved" else view.created_unix_s

@@ -10,16 +10,24 @@ from collegium.common.chain.errors import (
     TransactionFailedError,
 )
 from collegium.common.chain.sender import TransactionSender
-from collegium.common.chain.transactions import CallData
+from collegium.common.chain.transactions import DEFAULT_MAX_FEE_WEI, CallData
 from contracts.protocol.abi import ContractName
 from contracts.protocol.messages import Attestation, Commit, Opening, Proposal, Reveal
 from contracts.protocol.phase import Phase
+from contracts.protocol.settlement import GRACE_PERIOD_S
 from contracts.protocol.views import RoundView
 from tier_global.errors import ChainUnavailableError, NodeRefusalError
 from tier_global.keys import SigningKey
 from tier_global.node.config import NodeConfig
 from tier_global.node.database import NodeDatabase, StoredAttestation, StoredProposal, StoredVote
-from tier_global.node.factory import build_signer, connect_chain, open_node_database, read_deployment
+from tier_global.node.factory import (
+    build_signer,
+    connect_chain,
+    load_signing_key,
+    open_node_database,
+    read_deployment,
+)
+from tier_global.node.progress import read_job_progress
 from tier_global.rounds.chain_view import JsonRpcChainView
 
 CONFIRMATION_TIMEOUT_S = 120.0
@@ -34,7 +42,12 @@ _FUNCTION = {Proposal: "propose", Opening: "open", Commit: "commit", Reveal: "re
 
 
 def transact(
-    chain: JsonRpcChainView, payer: SigningKey, contract: ContractName, function: str, *arguments: object
+    chain: JsonRpcChainView,
+    payer: SigningKey,
+    contract: ContractName,
+    function: str,
+    *arguments: object,
+    is_automatic: bool = False,
 ) -> str | None:
     """Send a contract call, wait until it is mined, and return the transaction hash.
 
@@ -46,15 +59,18 @@ def transact(
         contract: The contract to call.
         function: The name of its function.
         *arguments: The function's arguments.
+        is_automatic: No operator is watching, so the fee is limited, and the wait is short.
 
     Raises:
         NodeRefusalError: The payer's balance is too low, or the contract rejects the call.
         ChainUnavailableError: The endpoint failed, or the transaction failed or was not mined in time.
     """
     call = CallData(chain.deployment.addresses[contract], encode_function(contract, function, *arguments))
-    sender = TransactionSender(chain.rpc, chain.deployment.chain_id, payer.reveal(), max_fee_wei=None)
+    max_fee_wei = DEFAULT_MAX_FEE_WEI if is_automatic else None
+    timeout_s = GRACE_PERIOD_S / 4 if is_automatic else CONFIRMATION_TIMEOUT_S
+    sender = TransactionSender(chain.rpc, chain.deployment.chain_id, payer.reveal(), max_fee_wei=max_fee_wei)
     try:
-        receipt = sender.transact(call, after_pending=True, timeout_s=CONFIRMATION_TIMEOUT_S)
+        receipt = sender.transact(call, after_pending=True, timeout_s=timeout_s)
     except InsufficientFundsError as error:
         raise NodeRefusalError("no_gas", str(error)) from error
     except TransactionFailedError as error:
@@ -80,7 +96,9 @@ class Submission:
     transaction: str | None
 
 
-def submit_recorded_message(config: NodeConfig, task: int, payer: SigningKey) -> Submission:
+def submit_recorded_message(
+    config: NodeConfig, task: int, payer: SigningKey, *, is_automatic: bool = False
+) -> Submission:
     """Send the node's stored proposal, vote or attestation directly to the chain, and wait until it is mined.
 
     Bypasses the hub. Takes the message for the task's current phase from the node's database, and signs it if
@@ -90,6 +108,7 @@ def submit_recorded_message(config: NodeConfig, task: int, payer: SigningKey) ->
         config: The node's settings.
         task: The task ID.
         payer: The key of any account that pays the gas.
+        is_automatic: As in `transact`.
 
     Raises:
         NodeRefusalError: No such message is recorded, or the signer or the contract rejects it.
@@ -104,8 +123,41 @@ def submit_recorded_message(config: NodeConfig, task: int, payer: SigningKey) ->
     signature = (
         [] if isinstance(message, Opening | Reveal) else [build_signer(config, deployment).sign(message)]
     )
-    transaction = transact(chain, payer, "Rounds", _FUNCTION[type(message)], message, *signature)
+    transaction = transact(
+        chain, payer, "Rounds", _FUNCTION[type(message)], message, *signature, is_automatic=is_automatic
+    )
     return Submission(task, round_number, type(message).__name__.lower(), transaction)
+
+
+def answer_early_end(config: NodeConfig, chain: JsonRpcChainView, task: int) -> str | None:
+    """Keep the hub from ending a phase without this node, if it has announced that although the node works.
+
+    Sends a message that is ready, or else keeps the deadline for a running job. The signing key pays the gas.
+
+    Returns:
+        The transaction's hash, or None if none was needed.
+
+    Raises:
+        NodeRefusalError: The key has no gas, or the contract rejects the call.
+        ChainUnavailableError: The endpoint is unreachable or rejects the transaction.
+    """
+    if not (earliest_end_unix_s := chain.read(int, "Rounds", "earliestEndOf", task)):
+        return None
+    number = chain.task(task).rounds_requested
+    state, node, key = chain.round(task, number), config.address, load_signing_key(config)
+    if node not in state.awaited:
+        return None
+    try:
+        return submit_recorded_message(config, task, key, is_automatic=True).transaction
+    except NodeRefusalError as refusal:
+        if refusal.code != "not_recorded":
+            raise
+    jobs = {(each.task, each.round, each.state) for each in read_job_progress(config.state_folder)}
+    if (task, number, "running") in jobs and earliest_end_unix_s <= state.deadline_unix_s:
+        return transact(
+            chain, key, "Rounds", "keepDeadline", task, number, state.phase, node, is_automatic=True
+        )
+    return None
 
 
 def _find_recorded_message(

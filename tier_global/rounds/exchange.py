@@ -10,6 +10,7 @@ from typing import Annotated, Literal
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field, StringConstraints
 
 import collegium
+from contracts.api.rounds import ProbeMetric
 from contracts.digests import Digest
 from contracts.errors import InvalidMessageError
 from contracts.protocol.messages import (
@@ -24,7 +25,6 @@ from contracts.protocol.messages import (
     TaskNumber,
 )
 from contracts.sanitize import sanitize_line
-from contracts.task.probes import ProbeMetric
 from contracts.versions import NODE_MESSAGES, Version
 
 _Code = Annotated[str, StringConstraints(pattern=r"^[a-z][a-z_]{0,63}$")]

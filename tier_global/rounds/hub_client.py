@@ -17,7 +17,7 @@ from collegium.common.hub_errors import HubError, HubRejectedError
 from contracts.api.enrolment import EnrolmentResponse
 from contracts.api.lifecycle import DetailedWait
 from contracts.api.nodes import SignatureCheckResponse
-from contracts.api.rounds import AggregateChecksResponse, GrantResponse, RoundResponse
+from contracts.api.rounds import AggregateChecksResponse, GrantResponse, ProbeMetric, RoundResponse
 from contracts.protocol.messages import (
     Approval,
     Enrolment,
@@ -27,7 +27,6 @@ from contracts.protocol.messages import (
 )
 from contracts.protocol.phase import Phase
 from contracts.task import MAX_SPEC_BYTES
-from contracts.task.probes import ProbeMetric
 from tier_global.rounds.exchange import RoundMessage
 
 NodeMessage = Approval | Revocation | Rotation

@@ -165,7 +165,7 @@ def draft(
         columns=parse_assignments(column, "--column"),
     )
     task.save(out)
-    terms = task.terms
+    tolerated, fault_tolerance = task.spec.assess_fault_tolerance(task.terms)
     cache = [] if model_cache == DEFAULT_CACHE else ["--model-cache", str(model_cache)]
     arguments = shlex.join([str(out), *map(str, data), *cache])
     text = f"wrote {out}; review it, then run: collegium simulate {arguments}"
@@ -174,9 +174,9 @@ def draft(
             "task": str(out),
             "copied_values": task.copied_values,
             "needs_waiver": "privacy" not in task.settings,
-            "tolerated_dishonest": terms.tolerated_dishonest,
+            "tolerated_dishonest": tolerated,
         },
-        f"{terms.describe_fault_tolerance()}\n{text}",
+        f"{fault_tolerance}\n{text}",
     )
 
 
@@ -218,7 +218,7 @@ def check(
     if out is not None and os.path.exists(out / TEST_FILE) and not os.path.exists(out / HELDOUT_FILE):
         raise InvalidInputError(f"--out would replace your {out / TEST_FILE}; choose another folder")
     detector, loaded = load_detector(presidio, print_status), Task.load(task, model_cache)
-    terms = loaded.terms
+    tolerated, fault_tolerance = loaded.spec.assess_fault_tolerance(loaded.terms)
     checked = loaded.check(data, parse_assignments(column, "--column"), _print_progress, mapping=mapping)
     record, split = preview_record(loaded.load_kind(), checked, show), None
     if out is not None:
@@ -234,11 +234,11 @@ def check(
             allow_empty=validates_only,
         )
     text = format_check_report(report := checked.summarize(split, detector))
-    text += f"\n{terms.describe_fault_tolerance()}"
+    text += f"\n{fault_tolerance}"
     if record is not None:
         title = "a synthetic record" if show is None else f"the record at {show}"
         text += f"\n{title}; the loss is computed on the text between ⟦ and ⟧:\n\n{record}\n"
-    return CommandResult(report | {"shown": record, "tolerated_dishonest": terms.tolerated_dishonest}, text)
+    return CommandResult(report | {"shown": record, "tolerated_dishonest": tolerated}, text)
 
 
 def _parse_groups(text: str) -> list[float] | list[str]:

@@ -10,9 +10,9 @@ from typing import Annotated, Literal
 from pydantic import BaseModel, ConfigDict, Field
 
 from collegium.common.system.files import atomic_write
+from contracts.api.rounds import ProbeMetric
 from contracts.digests import Digest
 from contracts.task.base_model import Precision
-from contracts.task.probes import ProbeMetric
 from contracts.task.recipe import Recipe
 from contracts.task.training import Schedule
 from tier_local.common.devices import DeviceType

@@ -31,10 +31,10 @@ from pydantic_core import to_json
 from collegium.common.cli.output import print_status, progress_bars
 from collegium.common.system.files import atomic_write
 from contracts.adapter.manifest import Buffer, Tensors
+from contracts.api.rounds import ProbeMetric
 from contracts.digests import file_digest
 from contracts.sanitize import describe_validation_error, sanitize_text
 from contracts.task import TaskSpec
-from contracts.task.probes import ProbeMetric
 from contracts.validation.results import VALIDATION_FILE, Validation
 from contracts.validation.risks import MIN_EVENTS
 from tier_local.common.devices import select_device
@@ -109,8 +109,10 @@ class RoundSummary(BaseModel):
             return f"{text}, but too many voters found their aggregate worse than the last model"
         if self.losses_before_nats and self.losses_after_nats:
             before, after = fmean(self.losses_before_nats.values()), fmean(self.losses_after_nats.values())
-            text += f", validation loss {before:.3f} -> {after:.3f} nats"
-        return f"{text}, on the probes {self.probe_metric}" if self.probe_metric else text
+            text += (
+                f", {'probe' if self.probe_metric else 'validation'} loss {before:.3f} -> {after:.3f} nats"
+            )
+        return f"{text}, probe {self.probe_metric}" if self.probe_metric else text
 
 
 class Owner(BaseModel):

@@ -117,10 +117,10 @@ def _list_histories(settings: DifferentialPrivacy, usage: Usage) -> list[_Histor
     tested = usage.validate + math.ceil(
         usage.validate * settings.max_votes / max(1, settings.max_validations)
     )
-    votes = (settings.vote_noise_multiplier, 1.0, max(usage.evaluate + usage.validate, tested))
+    testing = (settings.vote_noise_multiplier, 1.0, max(usage.evaluate + usage.validate, tested))
     statistics = (settings.statistics_noise_multiplier, 1.0, usage.statistics)
     counting = _count_once(settings.label_noise_multiplier) if usage.train else ()
-    histories = (training, *counting, statistics), (votes, statistics)
+    histories = (training, *counting, statistics), (testing, statistics)
     return [tuple(each for each in history if each[2]) for history in histories]
 
 

@@ -5,11 +5,11 @@ from typing import Self
 from pydantic import BaseModel
 
 from collegium.common.cli.exit_codes import ExitCode
+from contracts.api.rounds import ProbeMetric
 from contracts.api.statistics import DatasetStatistics
 from contracts.api.status import SiteHeartbeat, SiteProblem
 from contracts.errors import ProtocolError
 from contracts.job import JobKind
-from contracts.task.probes import ProbeMetric
 from contracts.validation.statistics import NetworkValidation
 from tier_local.common.devices import DeviceType
 from tier_local.common.errors import (

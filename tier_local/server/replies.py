@@ -14,10 +14,10 @@ import numpy as np
 
 from contracts.adapter.manifest import FloatArray, Manifest, Tensors
 from contracts.adapter.slices import LazyTensors
+from contracts.api.rounds import ProbeMetric
 from contracts.api.statistics import DatasetStatistics
 from contracts.job import Job
 from contracts.task.data import get_strata
-from contracts.task.probes import ProbeMetric
 from tier_local.aggregation.masked_sums import count_upload_bytes
 from tier_local.aggregation.swarm import count_update_bytes
 from tier_local.common.errors import JobFailedError

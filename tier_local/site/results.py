@@ -10,11 +10,11 @@ from typing import assert_never
 from uuid import uuid4
 
 from contracts.adapter.manifest import Buffer, Tensors
+from contracts.api.rounds import ProbeMetric
 from contracts.api.statistics import DatasetStatistics
 from contracts.buffers import split_buffer
 from contracts.digests import ZERO_DIGEST, format_digest
 from contracts.task import TaskSpec
-from contracts.task.probes import ProbeMetric
 from contracts.validation.statistics import ValidationStatistics
 from tier_local.common.devices import DeviceType
 from tier_local.learning.training.scoring import StratumSums
@@ -149,12 +149,12 @@ class MaskSeed:
 
 FromRecords = Update | SiteVote | Counts | Performance
 """The results that a budget pays for."""
-Message = Acceptance | ModelReceipt | ProbeVote | Average | MaskingKey
+PlainResult = Acceptance | ModelReceipt | ProbeVote | Average | MaskingKey
 """The results that are logged, but that no budget pays for."""
-SiteResult = Message | FromRecords | EncryptedUpdate | MaskedValues | MaskSeed
+SiteResult = PlainResult | FromRecords | EncryptedUpdate | MaskedValues | MaskSeed
 
 
-def list_payloads(spec: TaskSpec, result: Message | FromRecords) -> list[Payload]:
+def list_payloads(spec: TaskSpec, result: PlainResult | FromRecords) -> list[Payload]:
     """Return the size and digest of each part of a result, for the egress log."""
     match result:
         case MaskingKey():

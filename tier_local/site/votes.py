@@ -3,9 +3,10 @@
 from collections.abc import Mapping, Sequence
 
 from contracts.adapter.manifest import Tensors
+from contracts.api.rounds import ProbeMetric
 from contracts.digests import sha256_digest
 from contracts.task.data import get_strata
-from contracts.task.probes import ProbeMetric, Probes
+from contracts.task.probes import Probes
 from contracts.validation.results import CohortResult
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.records import InvalidRecordError, RecordReader

@@ -38,6 +38,8 @@ _BY_NAME: dict[str, Any] = {
     "phase": "training",
     "points": {"1": 200_000},
     "claimed": {"1": "200"},
+    "withheld": {"4": "No evidence of new work"},
+    "pay_weights_percent": {"1": 200},
     "records": 300,
     "round": 2,
     "round_number": 2,

@@ -13,7 +13,7 @@ import {Sorting} from "./libraries/Sorting.sol";
 
 /// @title Council
 /// @notice Executes the governance calls that enough members have signed.
-contract Council is ICouncil, EIP712("Collegium", "4") {
+contract Council is ICouncil, EIP712("Collegium", "5") {
     using EnumerableSet for EnumerableSet.AddressSet;
 
     uint256 private constant MAX_MEMBERS = 16;

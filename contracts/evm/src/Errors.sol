@@ -61,6 +61,12 @@ error NodeKnown(address node);
 /// @notice The node was never admitted.
 /// @param node The node.
 error NodeUnknown(address node);
+/// @notice No node was ever admitted to the group.
+/// @param group The group.
+error GroupUnknown(uint64 group);
+/// @notice A pay weight must be from 1 to 10,000 percent.
+/// @param weightPercent The refused weight.
+error InvalidWeight(uint16 weightPercent);
 /// @notice The node was dismissed.
 /// @param node The node.
 error NotAdmitted(address node);
@@ -128,6 +134,18 @@ error NoOpenRound();
 error NotDue();
 /// @notice Ending the phase early would abort the round.
 error WouldAbort();
+/// @notice The early end of this phase was announced before.
+error AlreadyAnnounced();
+/// @notice No early end of this phase is announced.
+error NotAnnounced();
+/// @notice The sender is neither the node's account nor its signing key.
+/// @param node The node.
+error OnlyNode(address node);
+/// @notice The phase does not wait for a message from this node.
+/// @param node The node.
+error NotAwaited(address node);
+/// @notice A reason must have from 1 to 1,024 bytes.
+error InvalidReason();
 /// @notice The round was voided before.
 error AlreadyVoided();
 /// @notice The time for appeals is over.

@@ -9,7 +9,7 @@ import {OWNER_CHANGE_TYPEHASH, OwnerChange} from "./Messages.sol";
 import {PAYEE_CHANGE_TYPEHASH, PayeeChange} from "./Messages.sol";
 import {ROTATION_TYPEHASH, Rotation} from "./Messages.sol";
 import {SignedOnce} from "./SignedOnce.sol";
-import {NodeView} from "./Types.sol";
+import {DEFAULT_WEIGHT_PERCENT, MAX_WEIGHT_PERCENT, NodeView} from "./Types.sol";
 
 /// @title Registry
 /// @notice Stores the nodes, their signing keys and their groups.
@@ -38,6 +38,9 @@ contract Registry is IRegistry, Governed, SignedOnce {
 
     /// @dev Keyed by owner rather than by group, so that a former owner's consents do not bind its successor.
     mapping(address owner => mapping(address member => Consent)) private _consents;
+
+    /// @dev Zero for a group with the default weight.
+    mapping(uint64 group => uint16) private _weightsPercent;
 
     address[] private _nodes;
     mapping(address node => Admission) private _admissions;
@@ -95,6 +98,16 @@ contract Registry is IRegistry, Governed, SignedOnce {
         helper = helper_;
 
         emit HelperNamed(helper_);
+    }
+
+    /// @inheritdoc IRegistry
+    function setPayWeight(uint64 group, uint16 weightPercent) external onlyCouncil {
+        if (ownerOf[group] == address(0)) revert Errors.GroupUnknown(group);
+        if (weightPercent == 0 || weightPercent > MAX_WEIGHT_PERCENT) revert Errors.InvalidWeight(weightPercent);
+
+        _weightsPercent[group] = weightPercent;
+
+        emit PayWeightSet(group, weightPercent);
     }
 
     // ------------------------------------------------------------------------------------------------- signed messages
@@ -164,6 +177,12 @@ contract Registry is IRegistry, Governed, SignedOnce {
     /// @inheritdoc IRegistry
     function isPayHeld(uint64 group) external view returns (bool) {
         return _isDismissed(ownerOf[group]) || _isDismissed(payeeOf[group]);
+    }
+
+    /// @inheritdoc IRegistry
+    function payWeightOf(uint64 group) external view returns (uint16 weightPercent) {
+        weightPercent = _weightsPercent[group];
+        if (weightPercent == 0) weightPercent = DEFAULT_WEIGHT_PERCENT;
     }
 
     /// @inheritdoc IRegistry

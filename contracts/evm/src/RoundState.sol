@@ -6,10 +6,11 @@ import {Fault, MAX_PROPOSERS, Phase, Standing} from "./Types.sol";
 /// @notice The rounds of one task, and the points that they have credited.
 /// @param requested The number of rounds that were requested, which is the number of the latest round.
 /// @param closed The number of closed rounds. A round is open while this is less than `requested`.
-/// @param earned The sum of the positive balances.
+/// @param earned The sum of the positive balances that are not withheld.
 /// @param terms The terms that the phases depend on, copied at the first request.
 /// @param parentDigest The digest that the next round starts from. Zero before the first request.
 /// @param balances The points of each group.
+/// @param isWithheld Whether the council withholds a group's points.
 /// @param rounds The rounds by number, from 1.
 struct Series {
     uint32 requested;
@@ -18,6 +19,7 @@ struct Series {
     RoundTerms terms;
     bytes32 parentDigest;
     mapping(uint64 group => int64) balances;
+    mapping(uint64 group => bool) isWithheld;
     mapping(uint32 number => Round) rounds;
 }
 
@@ -45,11 +47,13 @@ struct RoundTerms {
 /// @param header Its phase, counters and digests.
 /// @param seats The seated nodes, ascending by address. Fixed by the request.
 /// @param participants The roles, messages and results of the drawn nodes. Empty for any other address.
+/// @param earliestEnds The time from which the helper may end a phase early. Zero until it has announced that.
 /// @param endedEarly The phases that the helper ended before their deadline. Missing one of them is no fault.
 struct Round {
     Header header;
     Seat[] seats;
     mapping(address node => Participant) participants;
+    mapping(Phase => uint64) earliestEnds;
     mapping(Phase => bool) endedEarly;
 }
 
@@ -104,9 +108,10 @@ struct Seat {
 /// @param voterRank Its position among the voters in draw order, from 1. Zero if it is not a voter.
 /// @param hasRevealed Whether it has revealed its scores.
 /// @param standing The standing of its proposal, set by the tally.
+/// @param isSupported Whether at least half of its proposal's judges passed it, set by the tally.
 /// @param effectMicronats The effect of its proposal, set by the tally.
 /// @param attestedMicronats The score in its attestation.
-/// @param points Its points, set by the tally. They count only if the round is Final. Voiding does not clear them.
+/// @param points Its points, set when the round closes as Final or Rejected. Voiding does not clear them.
 /// @param fault Its fault, set when the round closes.
 /// @param seal The seal of its proposal.
 /// @param adapterDigest The digest of the adapter that it opened.
@@ -118,6 +123,7 @@ struct Participant {
     uint8 voterRank;
     bool hasRevealed;
     Standing standing;
+    bool isSupported;
     int32 effectMicronats;
     int32 attestedMicronats;
     int32 points;

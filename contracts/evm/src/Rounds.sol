@@ -20,7 +20,7 @@ import "./Types.sol";
 /// @title Rounds
 /// @notice The state machine of a round: it accepts the nodes' messages and moves through the phases.
 /// @dev `Seating` chooses the seats. `Settlement` computes the draw, the tally, the points and the faults.
-contract Rounds is IRounds, Governed, EIP712("Collegium", "4") {
+contract Rounds is IRounds, Governed, EIP712("Collegium", "5") {
     /// @inheritdoc IRounds
     IRegistry public immutable registry;
     /// @inheritdoc IRounds
@@ -57,6 +57,11 @@ contract Rounds is IRounds, Governed, EIP712("Collegium", "4") {
         number = series.requested + 1;
         NodeView[] memory eligible = Seating.eligibleNodes(registry, tasks, task, terms);
         if (!Seating.mayRequest(registry, eligible, msg.sender)) revert Errors.MayNotRequest(msg.sender);
+        // The first networks to approve must not start without the others.
+        uint64 enrolmentEnd = status.createdAt + terms.enrolmentSeconds;
+        if (number == 1 && block.timestamp < enrolmentEnd && msg.sender != registry.helper()) {
+            revert Errors.TooEarly(enrolmentEnd);
+        }
         NodeView[] memory seated = Seating.onePerGroup(eligible, number);
         if (seated.length < terms.minSeats) revert Errors.NotEnoughSeats(seated.length, terms.minSeats);
 
@@ -91,22 +96,39 @@ contract Rounds is IRounds, Governed, EIP712("Collegium", "4") {
     }
 
     /// @inheritdoc IRounds
+    function announceEarlyEnd(uint64 task, uint32 number, Phase phase) external {
+        _requireHelper();
+        Round storage round = _requireOpenPhase(phase, task, number);
+        if (round.earliestEnds[phase] != 0) revert Errors.AlreadyAnnounced();
+
+        uint64 earliestEnd = uint64(block.timestamp) + GRACE_SECONDS;
+        round.earliestEnds[phase] = earliestEnd;
+
+        emit EarlyEndAnnounced(task, number, phase, earliestEnd);
+    }
+
+    /// @inheritdoc IRounds
+    function keepDeadline(uint64 task, uint32 number, Phase phase, address node) external {
+        if (msg.sender != node && msg.sender != registry.signerOf(node)) revert Errors.OnlyNode(node);
+
+        Settlement.keepDeadline(_requireOpenPhase(phase, task, number), task, number, node);
+    }
+
+    /// @inheritdoc IRounds
     function endPhaseEarly(uint64 task, uint32 number, Phase phase) external returns (Phase next) {
-        if (msg.sender != registry.helper()) revert Errors.OnlyHelper();
-        Series storage series = _series[task];
-        Round storage round = series.rounds[number];
-        Header storage header = round.header;
-        bool takesMessages = phase >= Phase.Training && phase <= Phase.Attesting;
-        if (header.phase != phase || !takesMessages) revert Errors.WrongPhase(header.phase);
-        if (block.timestamp > header.deadline) revert Errors.DeadlinePassed(header.deadline);
-        uint256 remaining = round.seats.length - _countAbsent(header);
+        _requireHelper();
+        Round storage round = _requireOpenPhase(phase, task, number);
+        uint64 earliestEnd = round.earliestEnds[phase];
+        if (earliestEnd == 0) revert Errors.NotAnnounced();
+        if (block.timestamp < earliestEnd) revert Errors.TooEarly(earliestEnd);
+        uint256 remaining = round.seats.length - _countAbsent(round.header);
         uint256 minSeats = tasks.termsOf(task).minSeats;
         if (remaining < minSeats) revert Errors.NotEnoughSeats(remaining, minSeats);
 
         round.endedEarly[phase] = true;
         emit PhaseEndedEarly(task, number, phase);
 
-        next = _advance(series, task);
+        next = _advance(_series[task], task);
         // The round needs the missing messages, so their senders keep their time, and are at fault if they miss it.
         if (next == Phase.Aborted) revert Errors.WouldAbort();
     }
@@ -122,7 +144,7 @@ contract Rounds is IRounds, Governed, EIP712("Collegium", "4") {
     function voidRound(uint64 task, uint32 round) external onlyCouncil {
         Series storage series = _series[task];
         Header storage header = series.rounds[round].header;
-        if (header.phase != Phase.Final) revert Errors.WrongPhase(header.phase);
+        if (header.phase != Phase.Final && header.phase != Phase.Rejected) revert Errors.WrongPhase(header.phase);
         if (header.isVoided) revert Errors.AlreadyVoided();
         uint64 appealUntil = header.closedAt + tasks.termsOf(task).appealSeconds;
         if (block.timestamp >= appealUntil) revert Errors.AppealOver(appealUntil);
@@ -131,6 +153,15 @@ contract Rounds is IRounds, Governed, EIP712("Collegium", "4") {
         if (_hasOpenRound(series)) _close(task, Phase.Aborted);
 
         tasks.recordVoiding(task);
+    }
+
+    /// @inheritdoc IRounds
+    function withholdPoints(uint64 task, uint64 group, bool isWithheld, string calldata reason) external onlyCouncil {
+        uint64 endedAt = tasks.statusOf(task).endedAt;
+        uint64 appealUntil = endedAt + tasks.termsOf(task).appealSeconds;
+        if (endedAt != 0 && block.timestamp >= appealUntil) revert Errors.AppealOver(appealUntil);
+
+        Settlement.withhold(_series[task], task, group, isWithheld, reason);
     }
 
     // -------------------------------------------------------------------------------------------------------- messages
@@ -245,8 +276,15 @@ contract Rounds is IRounds, Governed, EIP712("Collegium", "4") {
     }
 
     /// @inheritdoc IRounds
+    function earliestEndOf(uint64 task) external view returns (uint64) {
+        Round storage round = _series[task].rounds[_series[task].requested];
+        return round.earliestEnds[round.header.phase];
+    }
+
+    /// @inheritdoc IRounds
     function pointsOf(uint64 task, uint64 group) external view returns (int64) {
-        return _series[task].balances[group];
+        Series storage series = _series[task];
+        return series.isWithheld[group] ? int64(0) : series.balances[group];
     }
 
     /// @inheritdoc IRounds
@@ -308,10 +346,8 @@ contract Rounds is IRounds, Governed, EIP712("Collegium", "4") {
         if (next == Phase.Final || next == Phase.Rejected || next == Phase.Aborted) {
             // Someone who dislikes the draw could let the seed expire. Pausing denies them a second draw.
             bool mustPause = header.phase == Phase.Requested;
-            if (next == Phase.Final) {
-                series.parentDigest = header.aggregateDigest;
-                Settlement.creditPoints(series, round);
-            }
+            if (next == Phase.Final) series.parentDigest = header.aggregateDigest;
+            if (next != Phase.Aborted) Settlement.creditPoints(series, round, registry);
             Settlement.recordFaults(round);
             _close(task, next);
 
@@ -432,11 +468,21 @@ contract Rounds is IRounds, Governed, EIP712("Collegium", "4") {
         view
         returns (Round storage round)
     {
+        round = _requireOpenPhase(phase, task, number);
+        if (round.header.context != context) revert Errors.WrongContext(round.header.context);
+    }
+
+    /// @dev Returns the round. Reverts unless it is in this phase, and the phase accepts messages now.
+    function _requireOpenPhase(Phase phase, uint64 task, uint32 number) private view returns (Round storage round) {
         round = _series[task].rounds[number];
         Header storage header = round.header;
-        if (header.phase != phase) revert Errors.WrongPhase(header.phase);
+        bool takesMessages = phase >= Phase.Training && phase <= Phase.Attesting;
+        if (header.phase != phase || !takesMessages) revert Errors.WrongPhase(header.phase);
         if (block.timestamp > header.deadline) revert Errors.DeadlinePassed(header.deadline);
-        if (header.context != context) revert Errors.WrongContext(header.context);
+    }
+
+    function _requireHelper() private view {
+        if (msg.sender != registry.helper()) revert Errors.OnlyHelper();
     }
 
     function _requireInRange(int32 score) private pure {

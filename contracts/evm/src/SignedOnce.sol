@@ -9,7 +9,7 @@ import {Signatures} from "./libraries/Signatures.sol";
 
 /// @title SignedOnce
 /// @notice Replay protection for signed messages outside rounds: each has a nonce and an expiry.
-abstract contract SignedOnce is EIP712("Collegium", "4"), Nonces {
+abstract contract SignedOnce is EIP712("Collegium", "5"), Nonces {
     /// @notice Checks a message's expiry, nonce and signature, and consumes the nonce.
     /// @param node The node whose nonce the message carries.
     /// @param signer The account that must have signed; not 0.

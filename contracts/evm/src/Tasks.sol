@@ -133,6 +133,7 @@ contract Tasks is ITasks, Governed, SignedOnce {
         if (status.isCancelled || status.roundsPlayed == terms.rounds) {
             _end(task);
         } else if (terms.earlyStoppingRounds != 0 && status.stagnantRounds == terms.earlyStoppingRounds) {
+            status.hasStoppedEarly = true;
             emit TaskStoppedEarly(task);
             _end(task);
         } else if (mustPause || status.abortsInARow == ABORTS_TO_PAUSE) {
@@ -250,6 +251,7 @@ contract Tasks is ITasks, Governed, SignedOnce {
         // Where collateral can be lost, members must have time to leave before newcomers judge them.
         bool hasGate = terms.gate != address(0);
         _requireWithin(terms.noticeSeconds, hasGate ? terms.appealSeconds : 0, MAX_WINDOW_SECONDS, "noticeSeconds");
+        _requireWithin(terms.enrolmentSeconds, 0, MAX_WINDOW_SECONDS, "enrolmentSeconds");
         _requireWithin(terms.notBefore, 0, block.timestamp + MAX_LEAD_SECONDS, "notBefore");
         if (hasGate && terms.gate.code.length == 0) revert Errors.InvalidTerms("gate");
     }

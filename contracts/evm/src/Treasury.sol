@@ -14,7 +14,7 @@ import {IRounds} from "./interfaces/IRounds.sol";
 import {ITasks} from "./interfaces/ITasks.sol";
 import {ITreasury} from "./interfaces/ITreasury.sol";
 import {Results} from "./RoundState.sol";
-import {Fault, ROUND_POINTS} from "./Types.sol";
+import {Fault, ROUND_POINTS, TaskStatus} from "./Types.sol";
 
 /// @title Treasury
 /// @notice Holds the tasks' pools and the nodes' collateral.
@@ -227,15 +227,18 @@ contract Treasury is ITreasury, Governed, ReentrancyGuardTransient {
     }
 
     /// @dev Converts points to tokens, rounding down. The whole pool corresponds to `ROUND_POINTS` in every round.
+    /// After an early stop only the played rounds count, so that reporting stagnation costs a voter nothing.
     function _toTokensDown(uint64 task, uint256 points) private view returns (uint256) {
-        return Math.mulDiv(fundedOf[task], points, _tasks.termsOf(task).rounds * ROUND_POINTS);
+        TaskStatus memory status = _tasks.statusOf(task);
+        uint256 paidRounds = status.hasStoppedEarly ? status.roundsPlayed : _tasks.termsOf(task).rounds;
+        return Math.mulDiv(fundedOf[task], points, paidRounds * ROUND_POINTS);
     }
 
     function _isOver(uint64 task) private view returns (bool) {
         return _tasks.statusOf(task).endedAt != 0;
     }
 
-    /// @dev Whether the points are final: no round can be played or voided any more.
+    /// @dev Whether the points are final: none can be earned, voided or withheld any more.
     function _isPayable(uint64 task) private view returns (bool) {
         uint64 endedAt = _tasks.statusOf(task).endedAt;
         return endedAt != 0 && block.timestamp >= endedAt + _tasks.termsOf(task).appealSeconds;

@@ -7,8 +7,13 @@ int32 constant BROKEN_SCORE = type(int32).min;
 int32 constant UNAVAILABLE_SCORE = type(int32).min + 1;
 // Scores are clipped to ±8 nats.
 int32 constant SCORE_LIMIT_MICRONATS = 8_000_000;
-// The most points that a Final round credits.
+// The most points that a played round credits.
 uint256 constant ROUND_POINTS = 1_000_000;
+// A group's pay weight, unless the council has set another, and the highest that it can set.
+uint16 constant DEFAULT_WEIGHT_PERCENT = 100;
+uint16 constant MAX_WEIGHT_PERCENT = 10_000;
+// The time between the announcement of an early end and that end, in which a node can keep its deadline.
+uint64 constant GRACE_SECONDS = 60;
 // Limits that keep every transaction within a block's gas.
 uint256 constant MAX_PROPOSERS = 16;
 uint256 constant MAX_VOTERS = 64;
@@ -46,6 +51,7 @@ enum SeedStatus {
 ///
 /// One of two judges makes it Accepted alone only with a score above 0. If it passes the proposal with a lower score
 /// and the other judge fails it, it is Refused.
+/// If the other judge did not reveal, it decides alone.
 enum Standing {
     None,
     Unscored,
@@ -79,8 +85,9 @@ enum Fault {
 /// @param committingSeconds The longest duration of Committing.
 /// @param revealingSeconds The longest duration of Opening, and of Revealing.
 /// @param attestingSeconds The longest duration of Attesting.
-/// @param appealSeconds How long the council may void a round or waive a fine.
+/// @param appealSeconds How long the council may void a round, withhold points or waive a fine.
 /// @param noticeSeconds How long a node waits for a seat if it was admitted after the task's creation.
+/// @param enrolmentSeconds How long after the task's creation only the helper may request the first round.
 /// @param notBefore The earliest time at which a round may be requested.
 /// @param gate An `IEligibilityGate`, or zero for a task without money.
 struct Terms {
@@ -99,6 +106,7 @@ struct Terms {
     uint32 attestingSeconds;
     uint32 appealSeconds;
     uint32 noticeSeconds;
+    uint32 enrolmentSeconds;
     uint64 notBefore;
     address gate;
 }
@@ -112,6 +120,7 @@ struct Terms {
 /// @param abortsInARow The number of aborted rounds since the last played round or `unpause`.
 /// @param isPaused Whether requests for rounds are refused.
 /// @param isCancelled Whether the council has cancelled the task.
+/// @param hasStoppedEarly Whether it has ended because the model no longer improved.
 struct TaskStatus {
     uint64 createdAt;
     uint64 lastPlayedAt;
@@ -121,6 +130,7 @@ struct TaskStatus {
     uint8 abortsInARow;
     bool isPaused;
     bool isCancelled;
+    bool hasStoppedEarly;
 }
 
 /// @notice A node's entry in the registry.

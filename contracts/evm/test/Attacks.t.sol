@@ -137,7 +137,7 @@ contract AttacksTest is Funded {
         vm.assertEq(treasury.refund(task, FUNDER), 3000 * TOKEN);
     }
 
-    function test_10_HalfOfVotersCannotRejectAndRejectedRoundPaysNothing() public {
+    function test_10_HalfOfVotersCannotRejectAndRejectingGainsNothing() public {
         for (uint256 liars; liars < 2; ++liars) {
             c.playTo(Phase.Attesting);
             for (uint256 i; i < 2 + liars; ++i) {
@@ -148,8 +148,8 @@ contract AttacksTest is Funded {
         }
         c.play();
         c.finishTask();
-        vm.assertEq(treasury.claim(task, 1), 500 * TOKEN);
-        vm.assertEq(treasury.refund(task, FUNDER), 1000 * TOKEN);
+        vm.assertEq(treasury.claim(task, 1), 750 * TOKEN);
+        vm.assertEq(treasury.claim(task, 4), 750 * TOKEN);
     }
 
     function test_11_SoleRevealerEarnsNoPoints() public {

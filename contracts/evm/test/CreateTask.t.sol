@@ -41,8 +41,9 @@ contract CreateTaskTest is Base {
         _checkLimits(12, 60, 7 days, "attestingSeconds");
         _checkLimits(13, 60, 30 days, "appealSeconds");
         _checkLimits(14, 0, 30 days, "noticeSeconds");
-        _checkLimits(15, 0, block.timestamp + 90 days, "notBefore");
-        _refused(16, uint160(OUTSIDER), "gate");
+        _checkLimits(15, 0, 30 days, "enrolmentSeconds");
+        _checkLimits(16, 0, block.timestamp + 90 days, "notBefore");
+        _refused(17, uint160(OUTSIDER), "gate");
     }
 
     function test_NoticePeriodMustCoverAppealWindowWithTreasury() public {

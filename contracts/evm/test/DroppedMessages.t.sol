@@ -194,8 +194,8 @@ contract DroppedMessagesNearThresholdsTest is Base {
     }
 
     function testFuzz_DroppingOneSidesRevealsNeverReversesAStanding(uint256 seed) public {
-        // The last node's proposal is judged by all before it.
-        uint256 judges = 2 + _random(seed, "size", 8);
+        // The last node's proposal is judged by all before it. Of two judges, one would decide alone.
+        uint256 judges = 3 + _random(seed, "size", 7);
         (uint256 supporters, uint256 dropped) = _split(seed, judges);
         task = c.startWithDefaults(judges + 1);
         c.score(~first(supporters), judges, -8e6);

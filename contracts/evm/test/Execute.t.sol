@@ -32,6 +32,8 @@ contract ExecuteTest is ActionSigning {
         execute(draft(address(registry), "Dismiss(address node", abi.encodeCall(IRegistry.dismiss, (node(4))), 2));
         call = abi.encodeCall(IRegistry.nameHelper, (OUTSIDER));
         execute(draft(address(registry), "NameHelper(address helper", call, 2));
+        call = abi.encodeCall(IRegistry.setPayWeight, (1, 200));
+        execute(draft(address(registry), "SetPayWeight(uint64 group,uint16 weightPercent", call, 2));
         execute(draftPause(2));
         execute(draft(address(tasks), "Unpause(uint64 task", abi.encodeCall(ITasks.unpause, (task)), 2));
         execute(draft(address(tasks), "Cancel(uint64 task", abi.encodeCall(ITasks.cancel, (task)), 2));
@@ -39,9 +41,26 @@ contract ExecuteTest is ActionSigning {
             "uint8 voters,uint16 minSeats,uint32 toleranceMicronats,uint32 earlyStoppingRounds,"
             "uint32 minImprovementMicronats,uint32 trainingSeconds,uint32 committingSeconds,"
             "uint32 revealingSeconds,uint32 attestingSeconds,uint32 appealSeconds,uint32 noticeSeconds,"
-            "uint64 notBefore,address gate";
+            "uint32 enrolmentSeconds,uint64 notBefore,address gate";
         execute(draft(address(tasks), head, abi.encodeCall(ITasks.createTask, (c.terms())), 2));
         vm.assertEq(tasks.taskCount(), uint256(3));
+    }
+
+    function test_AReasonIsSignedByItsHashAndTakesNoExtraBytes() public {
+        bytes4 selector = IRounds.withholdPoints.selector;
+        bytes memory signed = abi.encodeWithSelector(selector, task, 1, true, keccak256("idle"));
+        string memory head = "WithholdPoints(uint64 task,uint64 group,bool isWithheld,string reason";
+        Action memory action = draft(address(rounds), head, signed, 2);
+
+        action.call = abi.encodeCall(IRounds.withholdPoints, (task, 1, true, "other"));
+        vm.expectRevert(abi.encodeWithSelector(Errors.WrongSignature.selector, action.signers[0]));
+        execute(action);
+        bytes memory call = abi.encodeCall(IRounds.withholdPoints, (task, 1, true, "idle"));
+        action.call = bytes.concat(call, hex"00");
+        vm.expectRevert(abi.encodeWithSelector(Errors.UnknownAction.selector, selector));
+        execute(action);
+        action.call = call;
+        execute(action);
     }
 
     function test_RevertWhen_CallHasUnknownSelectorOrWrongLength() public {

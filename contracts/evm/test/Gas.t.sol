@@ -36,7 +36,7 @@ contract GasTest is Base {
         c.attest(dissenter, "another", 0);
         _step(ALL);
         assertPhase(Phase.Final);
-        vm.assertEq(rounds.resultsOf(task, 1).nodes.length, 16);
+        vm.assertEq(rounds.resultsOf(task, 1).nodes.length, 17);
         _book();
         vm.prank(COUNCIL);
         rounds.voidRound(task, 1);

@@ -38,7 +38,6 @@ contract MinorityAttacksTest is Base {
         c.score(only(2), 0, POISON);
         c.play();
         vm.assertEq(c.accepted(), only(1) | only(2));
-        vm.assertEq(c.points(0), 0);
         vm.assertEq(c.points(1), 333_333);
         vm.assertEq(c.points(2), 333_333);
     }
@@ -63,10 +62,11 @@ contract MinorityAttacksTest is Base {
         c.play();
         assertPhase(Phase.Rejected);
         vm.assertEq(rounds.parentOf(task), INITIAL_ADAPTER);
-        vm.assertEq(rounds.earnedOf(task), uint256(0));
+        vm.assertEq(c.points(0), 1_000_000);
+        vm.assertEq(c.points(1), 500_000);
     }
 
-    function test_RoundsWithoutImprovementEndTheTaskAndRefundTheRestDespiteAMinority() public atEverySize {
+    function test_RoundsWithoutImprovementEndTheTaskAndShareThePoolDespiteAMinority() public atEverySize {
         c.fund(FUNDER, 5000 * TOKEN);
         for (uint256 number; number < DEFAULT_EARLY_STOPPING_ROUNDS; ++number) {
             c.playTo(Phase.Attesting);
@@ -77,8 +77,7 @@ contract MinorityAttacksTest is Base {
         vm.expectRevert(abi.encodeWithSelector(Errors.TaskOver.selector, task));
         c.request();
         vm.warp(block.timestamp + APPEAL_SECONDS);
-        uint256 unplayed = DEFAULT_ROUNDS - DEFAULT_EARLY_STOPPING_ROUNDS;
-        vm.assertEq(c.treasury().refund(task, FUNDER) / TOKEN, 1000 * unplayed);
+        vm.assertEq(c.treasury().refundableOf(task, FUNDER) / TOKEN, 0);
         vm.assertLt(0, c.treasury().claim(task, uint64(nth(c.proposers(), 0) + 1)));
     }
 

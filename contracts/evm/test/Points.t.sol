@@ -47,6 +47,84 @@ contract PointsTest is Base {
         }
     }
 
+    function test_RejectedRoundPaysAsAFinalOneDoes() public {
+        c.playTo(Phase.Attesting);
+        c.attestAll(first(3), AGGREGATE, -1);
+        vm.assertTrue(c.step(ALL) == Phase.Rejected);
+        vm.assertEq(c.points(0), 250_000);
+        vm.assertEq(c.points(3), 250_000);
+    }
+
+    function test_OneOfThreeCannotTakeItsRivalsPay() public {
+        task = c.startWithDefaults(3);
+        c.score(only(0), 1, -8e6);
+        c.score(only(0), 2, -8e6);
+        c.score(only(1), 2, -30_000);
+        c.score(only(2), 1, -30_000);
+        c.play();
+        assertPhase(Phase.Rejected);
+        vm.assertEq(c.points(1), c.points(0));
+    }
+
+    function test_VoidingTakesBackARejectedRoundsPoints() public {
+        c.playTo(Phase.Attesting);
+        c.attestAll(ALL, AGGREGATE, -1);
+        c.step(0);
+        vm.prank(COUNCIL);
+        rounds.voidRound(task, 1);
+        vm.assertEq(rounds.earnedOf(task), uint256(0));
+    }
+
+    function test_SkippingAnyDutyCostsTheShare() public {
+        for (uint256 i; i < 5; ++i) {
+            c.start(4, 4, 4);
+            c.playWith(Phase(2 + i), first(3));
+            vm.assertEq(c.points(3), 0);
+        }
+        c.playTo(Phase.Attesting);
+        c.attest(3, "another aggregate", 1);
+        c.play();
+        vm.assertEq(c.points(3), 0);
+    }
+
+    function test_VoterWithoutAProposalLosesAShareBySkipping() public {
+        c.start(5, 2, 3);
+        c.playTo(Phase.Committing);
+        uint256 voter = nth(first(5) & ~c.proposers(), 0);
+        c.playWith(Phase.Attesting, ~only(voter));
+        vm.assertEq(c.points(voter), -500_000);
+    }
+
+    function test_SharesFollowTheCouncilsWeights() public {
+        vm.expectRevert(Errors.OnlyCouncil.selector);
+        registry.setPayWeight(1, 500);
+        vm.prank(COUNCIL);
+        registry.setPayWeight(1, 500);
+        c.play();
+        vm.assertEq(c.points(0), 625_000);
+        vm.assertEq(c.points(1), 125_000);
+    }
+
+    function test_CouncilWithholdsAndReleasesPointsUntilTheAppealPeriodEnds() public {
+        c.play();
+        vm.prank(COUNCIL);
+        rounds.withholdPoints(task, 1, true, "idle");
+        c.play();
+        c.play();
+        vm.assertEq(c.points(0), 0);
+        vm.assertEq(rounds.earnedOf(task), uint256(2_250_000));
+
+        vm.prank(COUNCIL);
+        rounds.withholdPoints(task, 1, false, "audited");
+        vm.assertEq(c.points(0), 750_000);
+        vm.assertEq(rounds.earnedOf(task), uint256(3_000_000));
+
+        vm.warp(block.timestamp + APPEAL_SECONDS);
+        vm.expectRevert(abi.encodeWithSelector(Errors.AppealOver.selector, block.timestamp));
+        vm.prank(COUNCIL);
+        rounds.withholdPoints(task, 1, true, "too late");
+    }
+
     function test_PointsAreTrackedPerGroup() public {
         uint64[4] memory groups = [8, 9, 16, type(uint64).max];
         for (uint256 i; i < 4; ++i) {

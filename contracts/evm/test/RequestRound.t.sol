@@ -118,4 +118,22 @@ contract RequestRoundTest is Base {
         task = c.create(terms, ALL);
         return c.nextSeats();
     }
+
+    function test_OnlyTheHelperStartsATaskDuringItsEnrolment() public {
+        Terms memory terms = c.terms();
+        terms.enrolmentSeconds = 100;
+        uint64 early = c.create(terms, ALL);
+        uint64 late = c.create(terms, ALL);
+        uint64 enrolmentEnd = tasks.statusOf(early).createdAt + 100;
+
+        vm.expectRevert(abi.encodeWithSelector(Errors.TooEarly.selector, enrolmentEnd));
+        vm.prank(node(0));
+        rounds.requestRound(early);
+        vm.prank(HELPER);
+        rounds.requestRound(early);
+
+        vm.warp(enrolmentEnd);
+        vm.prank(node(0));
+        rounds.requestRound(late);
+    }
 }

@@ -52,35 +52,33 @@ contract RulesTest {
         _assertFirstExpected(voters, voterCount);
     }
 
-    function testFuzz_PointsStayWithinTheRoundsPoints(uint256 seed) public pure {
-        Tally memory result = _randomTally(seed);
-        int256 earned;
-        for (uint256 p; p < result.verdicts.length; ++p) {
-            int256 points = Rules.points(result, p);
-            if (result.verdicts[p].standing == Standing.Accepted) vm.assertTrue(points >= 0);
-            else vm.assertTrue(points <= 0 && points >= -1_000_000);
-            if (points > 0) earned += points;
+    function testFuzz_SharesStayWithinTheRoundsPoints(uint16[16] memory weights, uint16 voterWeight) public pure {
+        uint256 total = 1;
+        for (uint256 p; p < weights.length; ++p) {
+            total += weights[p];
         }
-        vm.assertTrue(earned <= 1_000_000);
+        int256 earned;
+        for (uint256 p; p < weights.length; ++p) {
+            earned += Rules.share(weights[p], total);
+        }
+        vm.assertTrue(earned <= 1_000_000 && Rules.share(voterWeight, total) <= 1_000_000);
     }
 
-    function testFuzz_OwnScoresDoNotChangePoints(uint256 seed, uint256 otherSeed) public pure {
-        Tally memory result = _randomTally(seed);
-        result.ballots[0].hasRevealed = true;
-        int256 before = Rules.points(_tallyAgain(result), 0);
-        result.ballots[0] = _randomBallot(otherSeed, 0, result.verdicts.length);
-        result.ballots[0].hasRevealed = true;
-        vm.assertEq(Rules.points(_tallyAgain(result), 0), before);
+    function testFuzz_OwnScoresDoNotChangeTheVerdict(uint256 seed, uint256 otherSeed) public pure {
+        Ballot[] memory ballots = _randomBallots(seed);
+        Verdict memory before = _tally(seed, ballots)[0];
+        ballots[0] = _randomBallot(otherSeed, 0, _countProposals(seed));
+        vm.assertTrue(keccak256(abi.encode(_tally(seed, ballots)[0])) == keccak256(abi.encode(before)));
     }
 
     function testFuzz_WithholdingABallotMovesEffectsOnlyTowardsZero(uint256 seed, uint8 voter) public pure {
-        Tally memory result = _randomTally(seed);
-        Ballot memory ballot = result.ballots[voter % result.ballots.length];
-        delete ballot.hasRevealed;
-        delete ballot.scores;
-        Verdict[] memory verdicts = _tallyAgain(result).verdicts;
+        Ballot[] memory ballots = _randomBallots(seed);
+        Verdict[] memory before = _tally(seed, ballots);
+        delete ballots[voter % ballots.length].hasRevealed;
+        delete ballots[voter % ballots.length].scores;
+        Verdict[] memory verdicts = _tally(seed, ballots);
         for (uint256 p; p < verdicts.length; ++p) {
-            (int256 complete, int256 censored) = (result.verdicts[p].effect, verdicts[p].effect);
+            (int256 complete, int256 censored) = (before[p].effect, verdicts[p].effect);
             vm.assertTrue((0 <= censored && censored <= complete) || (complete <= censored && censored <= 0));
         }
     }
@@ -93,24 +91,24 @@ contract RulesTest {
         vm.assertEq(Rules.effect(Sorting.ascending(values)), truth / 2);
     }
 
-    /// Node i casts ballot i and makes proposal i. There can be more proposals than ballots.
-    function _randomTally(uint256 seed) private pure returns (Tally memory result) {
-        result.verdicts = new Verdict[](1 + _random(seed, 0) % 5);
-        result.drawnProposers = result.verdicts.length + _random(seed, 1) % 2;
-        result.tolerance = int256(_random(seed, 2) % 3) * 1e6;
-        result.ballots = new Ballot[](2 + _random(seed, 3) % 6);
-        for (uint256 i; i < result.ballots.length; ++i) {
-            result.ballots[i] = _randomBallot(_random(seed, 4 + i), i, result.verdicts.length);
-        }
-        return _tallyAgain(result);
+    function _countProposals(uint256 seed) private pure returns (uint256) {
+        return 1 + _random(seed, 0) % 5;
     }
 
-    function _tallyAgain(Tally memory result) private pure returns (Tally memory) {
-        address[] memory proposers = new address[](result.verdicts.length);
+    /// Node i casts ballot i and makes proposal i. There can be more proposals than ballots.
+    function _randomBallots(uint256 seed) private pure returns (Ballot[] memory ballots) {
+        ballots = new Ballot[](2 + _random(seed, 3) % 6);
+        for (uint256 i; i < ballots.length; ++i) {
+            ballots[i] = _randomBallot(_random(seed, 4 + i), i, _countProposals(seed));
+        }
+    }
+
+    function _tally(uint256 seed, Ballot[] memory ballots) private pure returns (Verdict[] memory) {
+        address[] memory proposers = new address[](_countProposals(seed));
         for (uint256 p; p < proposers.length; ++p) {
             proposers[p] = _node(p);
         }
-        return Rules.tally(proposers, result.ballots, result.drawnProposers, uint32(uint256(result.tolerance)));
+        return Rules.tally(proposers, ballots, proposers.length, uint32(_random(seed, 2) % 3) * 1e6).verdicts;
     }
 
     /// Returns a random ballot, biased towards ties, boundary scores and the two sentinels.

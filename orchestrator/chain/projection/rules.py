@@ -128,6 +128,12 @@ class Ledger:
                 self._put(self.find(CouncilState) or CouncilState(), members=members, threshold=threshold)
             case events.HelperNamed(helper):
                 self._put(self.find(CouncilState) or CouncilState(), helper=helper)
+            case events.PayWeightSet():
+                council = self.get(CouncilState)
+                self._put(
+                    council,
+                    pay_weights_percent={**council.pay_weights_percent, event.group: event.weight_percent},
+                )
             case events.ActionExecuted():
                 self._put(ExecutedAction(event.digest, event.signers))
             case events.NodeAdmitted():
@@ -184,12 +190,17 @@ class Ledger:
     def _apply_round_event(self, event: events.RoundsEvent, now_unix_s: int) -> None:
         if isinstance(event, events.RelaySkipped):
             return
+        if isinstance(event, events.PointsWithheld):
+            task = self.get(TaskState, event.task)
+            others = {group: reason for group, reason in task.withheld.items() if group != event.group}
+            self._put(task, withheld=others | ({event.group: event.reason} if event.is_withheld else {}))
+            return
         if isinstance(event, events.RoundRequested):
             began = (PhaseStart(Phase.REQUESTED, now_unix_s),)
             new = RoundState(
                 event.task, event.round, Phase.REQUESTED, event.parent_digest, event.seats, began
             )
-            self._put(self.get(TaskState, event.task), rounds_requested=event.round)
+            self._put(self.get(TaskState, event.task), rounds_requested=event.round, seats=event.seats)
             self._put(new, deadline_unix_s=event.deadline_unix_s)
             return
         state = self.get(RoundState, event.task, event.round)
@@ -266,8 +277,17 @@ def _round_after(state: RoundState, event: events.RoundsEvent, now_unix_s: int) 
         case events.PhaseChanged(_, _, phase, context, deadline_unix_s) if phase > state.phase:
             phases = (*state.phases, PhaseStart(phase, now_unix_s, deadline_unix_s))
             return replace(
-                state, phase=phase, phases=phases, context=context, deadline_unix_s=deadline_unix_s
+                state,
+                phase=phase,
+                phases=phases,
+                context=context,
+                deadline_unix_s=deadline_unix_s,
+                earliest_end_unix_s=0,
             )
+        case events.EarlyEndAnnounced():
+            return replace(state, earliest_end_unix_s=event.earliest_end_unix_s)
+        case events.DeadlineKept():
+            return replace(state, earliest_end_unix_s=state.deadline_unix_s + 1)
         case events.PhaseEndedEarly():
             return replace(state, ended_early=(*state.ended_early, event.phase))
         case events.Drawn():

@@ -30,6 +30,8 @@ class CouncilState(Projected):
     members: tuple[str, ...] = ()
     threshold: int = 0
     helper: str | None = None
+    pay_weights_percent: Mapping[int, int] = field(default_factory=dict)
+    """By group, for those that the council has given one."""
 
 
 @dataclass(frozen=True)
@@ -113,8 +115,12 @@ class TaskState(Projected):
     is_cancelled: bool = False
     is_stopped_early: bool = False
     approved: tuple[str, ...] = ()
+    seats: tuple[str, ...] = ()
+    """Those of the latest round."""
     points: Mapping[int, int] = field(default_factory=dict)
-    """Point balances by group."""
+    """Point balances by group, including withheld ones."""
+    withheld: Mapping[int, str] = field(default_factory=dict)
+    """The council's reason for each group whose points it withholds."""
     treasury: TreasuryState = TreasuryState()
     improvements: tuple[RoundImprovement, ...] = ()
     """One entry per played round that is not voided, in order, so that the learning curve loads no rounds."""
@@ -132,6 +138,16 @@ class TaskState(Projected):
         if self.is_cancelled:
             return "ending"
         return "paused" if self.is_paused else "active"
+
+    @property
+    def payable_points(self) -> dict[int, int]:
+        """The groups' balances, or 0 where they are withheld."""
+        return {group: 0 if group in self.withheld else each for group, each in self.points.items()}
+
+    @property
+    def paid_rounds(self) -> int:
+        """The number of rounds that share the pool."""
+        return self.rounds_played if self.is_stopped_early else self.terms.rounds
 
     @property
     def expiry_unix_s(self) -> int:
@@ -253,6 +269,8 @@ class RoundState(Projected):
     results: tuple[ResultState, ...] = ()
     work_seconds: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
     """Time from the start of a phase to a node's seal, commitment or attestation, by phase label and node."""
+    earliest_end_unix_s: int = 0
+    """When the hub may end the current phase: 0 unless announced; past the deadline if a node kept it."""
     ended_early: tuple[Phase, ...] = ()
     """The phases that the hub ended without the absent nodes' messages."""
 

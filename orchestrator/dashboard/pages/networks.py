@@ -8,7 +8,7 @@ from sqlalchemy import func, select
 
 from contracts.api.enrolment import EnrolmentResponse
 from contracts.protocol.deployment import Deployment
-from contracts.protocol.governance_actions import Dismiss
+from contracts.protocol.governance_actions import Dismiss, SetPayWeight
 from contracts.protocol.invite import Invite
 from orchestrator.chain.projection.lookups import require_node
 from orchestrator.dashboard.context import FormOutcome, PageContext, PageContextDep, PageRouter
@@ -112,6 +112,19 @@ def dismiss(node: NodeInPath, ctx: PageContextDep) -> Response:
         return ctx.services[EnrolmentService].end(enrolment)
 
     return ctx.confirm("dismiss", f"/networks/{node}", draft, name=name)
+
+
+@router.form("/networks/{node}/pay-weight", "draft_action")
+def set_pay_weight(node: NodeInPath, ctx: PageContextDep) -> Response:
+    """Draft a governance action that sets the pay weight of a network's group."""
+    with ctx.read_consortium() as consortium:
+        group = require_node(consortium.unit, node).group
+        name, weight_percent = consortium.name(node), consortium.get_pay_weight(group)
+
+    def draft() -> FormOutcome:
+        return ctx.services[GovernanceActionService].draft_action(ctx.parse_form(SetPayWeight, group=group))
+
+    return ctx.confirm("pay_weight", f"/networks/{node}", draft, name=name, n=weight_percent)
 
 
 @router.get("/enrolments/{enrolment}", name="get_enrolment")

@@ -9,12 +9,12 @@ from collegium.common.web.errors import ApiError
 from collegium.common.web.keyset import NEWEST
 from contracts.api.tasks import TaskResponse
 from contracts.errors import ProtocolError
-from contracts.protocol.governance_actions import Cancel, Pause, Unpause
+from contracts.protocol.governance_actions import Cancel, Pause, Unpause, WithholdPoints
 from contracts.task import TaskSpec
 from contracts.task.data import example_parts
 from orchestrator.artifacts.checks import load_spec
 from orchestrator.artifacts.service import ArtifactService
-from orchestrator.chain.projection.lookups import require_task
+from orchestrator.chain.projection.lookups import require_node, require_task
 from orchestrator.dashboard.context import PageContext, PageContextDep, PageRouter
 from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.members.status import load_privacy_spent
@@ -26,9 +26,9 @@ from orchestrator.reports.progress import load_progress
 from orchestrator.rounds.absences import build_absences, load_absence_notes
 from orchestrator.rounds.comments import CommentRequest, CommentService
 from orchestrator.rounds.responses import build_round_response
-from orchestrator.tasks.lifecycle import load_parts, redact_part
+from orchestrator.tasks.lifecycle import end_enrolment_period, list_undecided, load_parts, redact_part
 from orchestrator.tasks.responses import build_improvement_responses
-from orchestrator.web.paths import TaskInPath
+from orchestrator.web.paths import NodeInPath, TaskInPath
 
 router = PageRouter()
 
@@ -66,6 +66,7 @@ def show_task(task: TaskInPath, ctx: PageContextDep, before: Before = NEWEST) ->
         after = max(0, last - _ROWS)
         states = consortium.chain.rounds_after(task, after, last - after)[::-1]
         notes = load_absence_notes(unit, task, after + 1, last)
+        parts = load_parts(unit, state := require_task(unit, task))
         return ctx.render(
             "tasks/task",
             consortium=consortium,
@@ -75,11 +76,37 @@ def show_task(task: TaskInPath, ctx: PageContextDep, before: Before = NEWEST) ->
                 (build_round_response(unit, each, {}, consortium.now_unix_s), build_absences(each, notes))
                 for each in states
             ],
+            is_enrolling=bool(list_undecided(unit, state, consortium.now_unix_s, parts)),
             older=after + 1 if after else None,
-            improvements={each.round: each for each in build_improvement_responses(require_task(unit, task))},
+            improvements={each.round: each for each in build_improvement_responses(state)},
             progress=load_progress(unit, states[::-1], consortium.now_unix_s) if states else [],
-            parts=[redact_part(each, ctx.session) for each in load_parts(unit, require_task(unit, task))],
+            parts=[redact_part(each, ctx.session) for each in parts],
         )
+
+
+@router.form("/tasks/{task}/start", "start_task")
+def start(task: TaskInPath, ctx: PageContextDep) -> Response:
+    """Start the task with the networks that are ready."""
+
+    def perform() -> None:
+        with ctx.services.database.write() as unit:
+            end_enrolment_period(unit, require_task(unit, task), ctx.services.clock.now_unix_s())
+
+    with ctx.read_consortium() as consortium:
+        found = consortium.task(task)
+    return ctx.confirm("start", f"/tasks/{task}", perform, name=found.name or task, n=len(found.approved))
+
+
+@router.form("/tasks/{task}/networks/{node}/withhold", "draft_action")
+def withhold(task: TaskInPath, node: NodeInPath, ctx: PageContextDep) -> Response:
+    """Draft a governance action that withholds a network's points in the task."""
+    return _draft_withholding(ctx, task, node, is_withheld=True)
+
+
+@router.form("/tasks/{task}/networks/{node}/release", "draft_action")
+def release(task: TaskInPath, node: NodeInPath, ctx: PageContextDep) -> Response:
+    """Draft a governance action that releases a network's withheld points."""
+    return _draft_withholding(ctx, task, node, is_withheld=False)
 
 
 @router.form("/tasks/{task}/pause", "pause_task")
@@ -154,6 +181,18 @@ def load_spec_context(ctx: PageContext, task: TaskResponse) -> dict[str, Any]:
     except (ApiError, ProtocolError):
         spec = None
     return {"spec": spec, "example": example_parts(spec.data, spec.example) if spec and spec.example else ()}
+
+
+def _draft_withholding(ctx: PageContext, task: int, node: str, *, is_withheld: bool) -> Response:
+    with ctx.read_consortium() as consortium:
+        require_task(consortium.unit, task)
+        group, name = require_node(consortium.unit, node).group, consortium.name(node)
+
+    def draft() -> object:
+        call = ctx.parse_form(WithholdPoints, task=task, group=group, is_withheld=is_withheld)
+        return ctx.services[GovernanceActionService].draft_action(call)
+
+    return ctx.confirm("withhold" if is_withheld else "release", f"/tasks/{task}", draft, name=name)
 
 
 def _draft_action(ctx: PageContext, call: Pause | Unpause | Cancel) -> Response:

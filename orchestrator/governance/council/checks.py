@@ -8,9 +8,11 @@ from contracts.protocol.governance_actions import (
     Dismiss,
     GovernanceCall,
     Pause,
+    SetPayWeight,
     Unpause,
     VoidRound,
     Waive,
+    WithholdPoints,
 )
 from contracts.protocol.phase import Phase
 from orchestrator.chain.projection.lookups import require_node, require_round, require_task
@@ -28,7 +30,7 @@ def check_call(unit: UnitOfWork, call: GovernanceCall, now_unix_s: int) -> None:
         now_unix_s: Current chain time.
 
     Raises:
-        NotFoundError: The node, task, round or fine does not exist.
+        NotFoundError: The node, group, task, round or fine does not exist.
         ConflictError: The current state does not allow the call.
     """
     match call:
@@ -55,8 +57,17 @@ def check_call(unit: UnitOfWork, call: GovernanceCall, now_unix_s: int) -> None:
         case VoidRound():
             state = require_round(unit, call.task, call.round)
             until_unix_s = (state.closed_unix_s or 0) + require_task(unit, call.task).terms.appeal_s
-            if state.phase is not Phase.FINAL or state.is_voided or now_unix_s >= until_unix_s:
-                raise ConflictError("only a final round can be voided, once, within the time for appeals")
+            is_played = state.phase in (Phase.FINAL, Phase.REJECTED)
+            if not is_played or state.is_voided or now_unix_s >= until_unix_s:
+                raise ConflictError(
+                    "only a final or rejected round can be voided, once, within the time for appeals"
+                )
+        case SetPayWeight() | WithholdPoints() if unit[ProjectionRepository].group(call.group) is None:
+            raise NotFoundError(f"there is no group {call.group}")
+        case WithholdPoints():
+            task = require_task(unit, call.task)
+            if task.ended_unix_s is not None and now_unix_s >= task.ended_unix_s + task.terms.appeal_s:
+                raise ConflictError("points can be withheld or released only within the time for appeals")
         case Waive():
             result = unit[ProjectionRepository].result(call.task, call.round, call.node)
             if result is None or result.fine is None:

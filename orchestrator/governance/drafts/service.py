@@ -219,10 +219,12 @@ def index_new_specs(database: Database, artifacts: ArtifactStore) -> None:
     """
     with database.read() as unit:
         drafted = unit[SpecRepository].unindexed(_SPECS_PER_TICK)
-        # The spec of a task that was created directly on chain may be uploaded late, but no round is
-        # played without it.
-        played = {task.terms.spec_digest for task in unit[ProjectionRepository].tasks() if task.rounds_played}
-        others = unit[SpecRepository].filter_unindexed(played.difference(drafted))
+        # The spec of a task that was created directly on chain may be uploaded late, but no node approves
+        # the task without it.
+        begun = {
+            task.terms.spec_digest for task in unit[ProjectionRepository].tasks() if task.rounds_requested
+        }
+        others = unit[SpecRepository].filter_unindexed(begun.difference(drafted))
     for digest in drafted + others[:_SPECS_PER_TICK]:
         try:
             spec = load_spec(artifacts, digest)

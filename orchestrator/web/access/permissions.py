@@ -72,6 +72,7 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     # Consortium administration.
     "admit_node": _ADMIN,
     "create_task": _ADMIN,
+    "start_task": _ADMIN,
     "pause_task": _ADMIN,
     "unpause_task": _ADMIN,
     "cancel_task": _ADMIN,

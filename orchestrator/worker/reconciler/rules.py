@@ -101,10 +101,10 @@ def plan_payments(task: TaskState, open_round: RoundState | None, now_unix_s: in
             )
     if task.ended_unix_s is None or now_unix_s < task.ended_unix_s + task.terms.appeal_s:
         return
-    for group, balance in task.points.items():
-        if group not in money.claimed and compute_payout(money.funded, task.terms.rounds, balance) > 0:
+    for group, balance in task.payable_points.items():
+        if group not in money.claimed and compute_payout(money.funded, task.paid_rounds, balance) > 0:
             yield PlannedCall(f"claim:{number}:{group}", chain.Claim(number, group))
-    earned = sum(max(0, balance) for balance in task.points.values())
+    earned = sum(max(0, balance) for balance in task.payable_points.values())
     for funder, part in money.funders.items():
-        if compute_refund(money.funded, task.terms.rounds, earned, part) > 0:
+        if compute_refund(money.funded, task.paid_rounds, earned, part) > 0:
             yield PlannedCall(f"refund:{number}:{funder}", chain.Refund(number, funder))

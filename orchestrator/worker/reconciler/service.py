@@ -15,6 +15,7 @@ from orchestrator.database import Database, UnitOfWork
 from orchestrator.rounds.aggregates import AggregateRepository
 from orchestrator.rounds.flower.coordinators import needs_coordinator
 from orchestrator.rounds.flower.tables import FlowerRunRecord, list_round_runs
+from orchestrator.tasks.lifecycle import list_undecided
 from orchestrator.worker.reconciler import rules as reconciler
 from orchestrator.worker.reconciler.rules import PlannedCall
 
@@ -65,10 +66,12 @@ class Reconciler:
         now_unix_s = self.clock.now_unix_s()
         with self.database.read() as unit:
             tasks, last = unit[ProjectionRepository].tasks(), unit[ProjectionRepository].last_block()
+            startable = (each for each in tasks if each.may_open_rounds and each.approved)
+            enrolling = {each.task for each in startable if list_undecided(unit, each, now_unix_s)}
         # Estimate the next block's time: an idle chain may produce no blocks, and a chain may be ahead of the
         # local clock.
         block_unix_s = max(now_unix_s, last.timestamp_unix_s if last else 0)
-        due = {task.task for task in tasks if self._is_due(task, block_unix_s)}
+        due = {task.task for task in tasks if self._is_due(task, block_unix_s)} - enrolling
         with self.database.read() as unit:
             if not any(self._plan(unit, tasks, due, block_unix_s)):
                 return ReconcileResult()

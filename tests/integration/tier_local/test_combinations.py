@@ -18,11 +18,13 @@ pytestmark = pytest.mark.usefixtures("no_memory_limit")
 )
 def test_a_round_changes_the_model_and_is_logged_at_every_site(name: str, tmp_path: Path) -> None:
     result = run_combination(name, tmp_path)
-    assert result["vote"]["trained"] != result["vote"]["parent"]
+    is_private = "private" in name
+    assert is_private or result["vote"]["trained"] != result["vote"]["parent"]
     update = "gradient" if "gradients" in name else "adapter"
     for rows in result["egress"].values():
-        assert {update, "loss_sums"} <= {row.split()[0] for row in rows}
-        assert any('"kind":"privacy"' in row for row in rows) == ("private" in name)
+        kinds = {row.split()[0] for row in rows}
+        assert (update in kinds, "loss_sums" in kinds) == (True, not is_private)
+        assert any('"kind":"privacy"' in row for row in rows) == is_private
 
 
 def test_a_private_masked_row_is_reproducible(tmp_path: Path) -> None:

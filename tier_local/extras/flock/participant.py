@@ -15,6 +15,7 @@ from contracts.aggregation.blocks import map_slices
 from contracts.aggregation.weighted_mean import weighted_mean
 from contracts.digests import file_digest
 from contracts.job import PARENT, Job, JobFiles, JobKind
+from contracts.task.probes import PROBES_FILE
 from tier_local.common.errors import InvalidInputError, JobFailedError
 from tier_local.common.files import make_output_folder, read_spec
 from tier_local.common.network import Network
@@ -42,7 +43,8 @@ class Participant:
     Empty parameters stand for the initial adapter. The methods raise `InnerRoundError`.
 
     Args:
-        spec_file: The task spec, whose tensors must be those of the FLock task's state dict.
+        spec_file: The task spec, whose tensors must be those of the FLock task's state dict. Any probe
+            records must lie beside it, as in a built task's folder.
         network_file: The network's settings.
         initial_adapter_file: The task's initial adapter.
         folder: Holds the round counter and the latest result, across restarts.
@@ -66,6 +68,12 @@ class Participant:
         self._initial = load_for_task(SavedAdapter.read(initial_adapter_file, spec), spec)
         if spec.data.tags.stores_deltas and spec.adapter.method == "full":
             raise InvalidInputError("a fully fine-tuned language model's adapter is no state dict; use LoRA")
+        if not spec.has_scores:
+            raise InvalidInputError("FLock's votes need a score, so draft a private task with --probes")
+        self._probes = {spec.probes.digest: spec_file.with_name(PROBES_FILE)} if spec.probes else {}
+        for digest, file in self._probes.items():
+            if not file.is_file() or file_digest(file) != digest:
+                raise InvalidInputError(f"{file} must hold the task's probe records")
         if find_spec("torch") is None:
             raise InvalidInputError("FLock's parameters need PyTorch: install collegium[flock]")
         Network.read(network_file)
@@ -87,10 +95,11 @@ class Participant:
         return save_parameters(self.manifest, (out / ADAPTER_FILE).read_bytes())
 
     def evaluate(self, parameters: bytes) -> float:
-        """Return the network's held-out loss in nats, or its negative. It is always finite."""
+        """Return the loss in nats on held-out or probe records, or its negative. It is always finite."""
         parent, number = self._write_parent(parameters), self._read_round().number
         job, files = self._describe_job("evaluate", parent, number, secrets.token_hex(16))
-        report = commands.evaluate(Network.read(self._network_file), job, files, self.folder / "evaluate")
+        network = Network.read(self._network_file)
+        report = commands.evaluate(network, job, {**files, **self._probes}, self.folder / "evaluate")
         if (loss_nats := report.losses_nats[PARENT]) is None:
             raise JobFailedError("the hospitals have too few held-out records for a score")
         return self._score_sign * loss_nats

@@ -27,8 +27,9 @@ from contracts.task.defaults import (
     limit_learning_rate,
     merge_settings,
 )
-from contracts.task.draft import NO_SCORES_NOTICE, WAIVER_NOTICE, Draft
+from contracts.task.draft import WAIVER_NOTICE, Draft
 from contracts.task.privacy import DEFAULT_DELTA
+from contracts.task.probes import NO_SCORES_NOTICE
 from contracts.task.proposal import get_proposal_format
 from contracts.task.training import BUILTIN_TRAINER, MIN_MASKING_SITES
 from contracts.validation.precision import (
@@ -42,6 +43,7 @@ from tier_local.common.errors import InvalidInputError, as_invalid_input
 from tier_local.common.files import DEFAULT_CACHE
 from tier_local.extras.flockit import FlockitConfig
 from tier_local.learning.data.cells import match_label, parse_category
+from tier_local.learning.data.identifiers import count_identifiers
 from tier_local.learning.data.layout import SITE_COLUMNS, Header
 from tier_local.learning.data.mapping import TomlSource, load_tables
 from tier_local.learning.data.row_files import RowFile
@@ -128,7 +130,8 @@ def draft(
         delta: Its δ. Default: 1e-5.
         secure_aggregation: Show each network's server only sums.
         probes: Public or synthetic records in the form of `data`, on which voters score proposals. Every
-            network gets up to 1,024 of them. Without any, a private task survives no dishonest network.
+            network gets up to 1,024 of them, or 256 with a base model. Without any, a private task survives
+            no dishonest network.
         public_sample: States that `data` is public or synthetic, so that it can supply the `probes`.
         robust: Average only the majority of proposals that agree most. This hinders backdoors, but the model
             learns little from a network with unusual patients.
@@ -419,6 +422,9 @@ def add_probes(task: Task, data: DataSource, warn: Callable[[str], None]) -> Tas
     checked = task.check(files, columns=absent)
     probes = store_probes(checked, count_vote_examples(task.settings), task.model_cache)
     warn(f"every network will get {probes.records:,} of the public records in full, and score on them")
+    if found := count_identifiers(checked.lines):
+        kinds = ", ".join(f"{kind} in {count}" for kind, count in found.items())
+        warn(f"warning: the probe records seem to contain identifiers ({kinds}); use only public ones")
     return task.update(probes=probes.model_dump())
 
 

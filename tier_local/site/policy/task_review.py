@@ -84,7 +84,6 @@ def describe_task(spec: TaskSpec) -> list[str]:
         work, sent = f"up to {training.steps} steps", f"up to {training.steps} single-batch gradient(s)"
     rows += [
         ("Each round", f"{work} of {training.batch_size} records, by {training.trainer}"),
-        ("Each vote", f"{data.max_vote_examples or 'all'} held-out records"),
         (
             "Optimizer",
             f"learning rate {training.learning_rate:g} ({schedule.shape}, {schedule.warmup_steps} warm-up "
@@ -112,7 +111,8 @@ def describe_task(spec: TaskSpec) -> list[str]:
             (dict(rows) | _describe_privacy(privacy, training.steps, f"{sent} of {values:,}")).items()
         )
     if training.secure_aggregation:
-        rows.append(("Masking", "your network's server sees updates and votes only as sums over hospitals"))
+        masked = "updates and votes" if spec.votes_on_patients else "updates"
+        rows.append(("Masking", f"your network's server sees {masked} only as sums over hospitals"))
     return [sanitize_line(f"{label + ':':<13}{text}") for label, text in rows]
 
 
@@ -121,7 +121,8 @@ def _describe_votes(spec: TaskSpec) -> str:
         return f"on {spec.probes.records:,} public probe records; none of your patients is used"
     if not spec.has_scores:
         return "none on your patients. The task has no probe records, so it survives no dishonest network"
-    text = "your network's server gets the sum of your held-out losses"
+    records = spec.data.max_vote_examples or "all"
+    text = f"on {records} held-out records; your network's server gets the sum of their losses"
     if spec.data.loss_weights == "equal":
         text += f" in up to {len(get_strata(spec.data))} strata and a pool"
     return text

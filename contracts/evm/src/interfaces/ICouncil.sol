@@ -5,7 +5,7 @@ pragma solidity ^0.8.30;
 /// @notice A k-of-n multisig, 1 <= k <= n <= 16, that can execute only the consortium's governance actions.
 /// Members are accounts or ERC-1271 wallets. They sign off chain, and anyone may relay a signed action.
 /// @dev Each kind of action is an EIP-712 type with flat fields, so that a wallet can display it; see `ActionHash`.
-/// EIP-712 domain: name `Collegium`, version `4`, this contract.
+/// EIP-712 domain: name `Collegium`, version `5`, this contract.
 interface ICouncil {
     /// @notice Emitted for every action, before the events of the call that it makes.
     /// @param digest The action's EIP-712 digest.

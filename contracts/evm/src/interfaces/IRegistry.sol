@@ -9,7 +9,7 @@ import {IGoverned} from "./IGoverned.sol";
 /// @notice The consortium's membership. A node is identified by its account and belongs to one group permanently. A
 /// group shares one seat and one balance of points. Its owner is one of its nodes, initially the first.
 /// @dev Messages are signed by the node's account, not by its signing key (ECDSA or ERC-1271), and anyone may relay
-/// them. They share one nonce per node. EIP-712 domain: name `Collegium`, version `4`, this contract.
+/// them. They share one nonce per node. EIP-712 domain: name `Collegium`, version `5`, this contract.
 interface IRegistry is IGoverned {
     /// @notice Emitted when a node is admitted or re-admitted.
     /// @param node The node's account.
@@ -74,6 +74,11 @@ interface IRegistry is IGoverned {
     /// @param helper The new helper, or 0 for none.
     event HelperNamed(address indexed helper);
 
+    /// @notice Emitted when the council sets a group's pay weight.
+    /// @param group The group.
+    /// @param weightPercent Its weight.
+    event PayWeightSet(uint64 indexed group, uint16 weightPercent);
+
     /// @notice Admits a new node, or re-admits a dismissed one with its current signing key and group. Council only.
     /// @dev The first node of a group becomes its owner and payee. Every admission of a node other than the owner,
     /// including a re-admission, consumes a consent of the owner.
@@ -90,6 +95,11 @@ interface IRegistry is IGoverned {
     /// @notice Replaces the helper. Council only.
     /// @param helper_ The new helper, or 0 for none.
     function nameHelper(address helper_) external;
+
+    /// @notice Sets a group's pay weight, for the rounds of all tasks that close from now on. Council only.
+    /// @param group A group with at least one node.
+    /// @param weightPercent From 1 to 10,000. The default is 100.
+    function setPayWeight(uint64 group, uint16 weightPercent) external;
 
     /// @notice Replaces a node's signing key.
     /// @param message The node and its new key.
@@ -129,6 +139,11 @@ interface IRegistry is IGoverned {
     /// @param group The group.
     /// @return True while the group's owner or payee is a dismissed node.
     function isPayHeld(uint64 group) external view returns (bool);
+
+    /// @notice Returns a group's pay weight. Proposers share a round's points in proportion to their weights.
+    /// @param group The group.
+    /// @return weightPercent 100, unless the council has set another.
+    function payWeightOf(uint64 group) external view returns (uint16 weightPercent);
 
     /// @notice Returns the current owner's unused consent to a node's admission, or zeros. It may have expired.
     /// @param group The group.

@@ -11,7 +11,7 @@ import {ITasks} from "./ITasks.sol";
 
 /// @title IRounds
 /// @notice The rounds of all tasks: their phases, the nodes' messages, and the points and faults that follow.
-/// @dev Messages are EIP-712 typed data with the domain `Collegium`, version `4`, and this contract. The node's signing
+/// @dev Messages are EIP-712 typed data with the domain `Collegium`, version `5`, and this contract. The node's signing
 /// key signs them: an account, or an ERC-1271 contract that responds within 100,000 gas. Anyone may submit them.
 ///
 /// A phase accepts messages up to and including its deadline. `advance` ends it once all have arrived, or after the
@@ -21,10 +21,11 @@ import {ITasks} from "./ITasks.sol";
 /// - Training → Opening → Committing, each if at least Q proposers sent their message. Otherwise Aborted.
 /// - Committing → Revealing → the tally, each if more than V/2 voters sent their message. Otherwise Aborted.
 /// - The tally → Attesting if no proposal is Undecided, at least Q are Accepted, Refused or Broken, and at least
-///   max(1, P - S / 2) are Accepted, or both of two seats. Rejected if too many are Refused or Broken for that.
-///   Otherwise Aborted.
+///   max(1, P - S / 2) are Accepted, or both of two seats. Rejected if too many are Refused or Broken for that; of
+///   three seats, also if that is so without the missing proposal. Otherwise Aborted.
 /// - Attesting → Aborted unless more than V/2 voters attested the same digest. Final if at least V/2, and at least two,
-///   gave that digest a score of 0 or more. Rejected if too many gave it a negative score for that. Otherwise Aborted.
+///   gave that digest a score of 0 or more. Rejected if too many gave it a negative score for that, or if the phase
+///   was ended early. Otherwise Aborted.
 ///
 /// Opened proposals are always listed ascending by proposer. Every message carries the round's `context`, which is the
 /// first 16 bytes of `keccak256(abi.encode(...))` of:
@@ -68,6 +69,20 @@ interface IRounds is IGoverned {
     /// @param context The value that the messages of this phase must carry.
     /// @param deadline The last second of the phase. Zero if the round has closed.
     event PhaseChanged(uint64 indexed task, uint32 indexed round, Phase phase, bytes16 context, uint64 deadline);
+
+    /// @notice Emitted when the helper announces that it will end a phase before its deadline.
+    /// @param task The task's number.
+    /// @param round The round's number.
+    /// @param phase The current phase.
+    /// @param earliestEnd The time from which it may do so.
+    event EarlyEndAnnounced(uint64 indexed task, uint32 indexed round, Phase phase, uint64 earliestEnd);
+
+    /// @notice Emitted when a node keeps its deadline. The phase can then no longer be ended early.
+    /// @param task The task's number.
+    /// @param round The round's number.
+    /// @param phase The current phase.
+    /// @param node The node.
+    event DeadlineKept(uint64 indexed task, uint32 indexed round, Phase phase, address node);
 
     /// @notice Emitted when the helper ends a phase before its deadline. The events of the phase's end follow.
     /// @param task The task's number.
@@ -158,6 +173,13 @@ interface IRounds is IGoverned {
     /// @param round The round's number.
     event RoundVoided(uint64 indexed task, uint32 indexed round);
 
+    /// @notice Emitted when the council withholds or releases a group's points.
+    /// @param task The task's number.
+    /// @param group The group's number.
+    /// @param isWithheld False if they are released.
+    /// @param reason The council's reason.
+    event PointsWithheld(uint64 indexed task, uint64 indexed group, bool isWithheld, string reason);
+
     /// @notice Emitted when a call in a batch reverts.
     /// @param index The call's position in the batch.
     /// @param messageHash The keccak256 of the encoded call.
@@ -168,7 +190,8 @@ interface IRounds is IGoverned {
 
     /// @notice Opens the task's next round and fixes its seats.
     /// @dev Only the helper, or the account or signing key of an eligible node. A node is eligible if it is admitted,
-    /// approves the task, has served its notice period and passes the task's gate.
+    /// approves the task, has served its notice period and passes the task's gate. During the enrolment period, only the
+    /// helper may request the first round.
     /// @param task The task's number.
     /// @return round The new round's number.
     function requestRound(uint64 task) external returns (uint32 round);
@@ -179,7 +202,20 @@ interface IRounds is IGoverned {
     /// @return phase The new phase.
     function advance(uint64 task) external returns (Phase phase);
 
-    /// @notice Ends a phase before its deadline, without the messages that are missing. Only the helper.
+    /// @notice Announces that the current phase may end early, 60 seconds from now. Only the helper, once per phase.
+    /// @param task The task's number.
+    /// @param number The round's number.
+    /// @param phase The round's current phase, from Training to Attesting.
+    function announceEarlyEnd(uint64 task, uint32 number, Phase phase) external;
+
+    /// @notice Cancels an announced early end. Only the account or signing key of a node whose message is missing.
+    /// @param task The task's number.
+    /// @param number The round's number.
+    /// @param phase The round's current phase.
+    /// @param node The node's account.
+    function keepDeadline(uint64 task, uint32 number, Phase phase, address node) external;
+
+    /// @notice Ends a phase at its announced time or later, without the messages that are missing. Only the helper.
     /// @dev Their senders get no fault for them, and take part in later phases as usual. Reverts with `NotEnoughSeats`
     /// unless `minSeats` seats remain without them, and with `WouldAbort` if the round would be aborted.
     /// @param task The task's number.
@@ -192,12 +228,20 @@ interface IRounds is IGoverned {
     /// @param task The task's number.
     function abort(uint64 task) external;
 
-    /// @notice Takes back the model and the points of a Final round, and of every Final round that was built on it.
+    /// @notice Takes back the model and the points of a Final or Rejected round, and of every later one.
     /// @dev Only the council, once, within `appealSeconds` of the round's close. An open round is aborted without
     /// faults. Voided rounds keep their faults and still count as played, and a task that has ended stays ended.
     /// @param task The task's number.
     /// @param round The round's number.
     function voidRound(uint64 task, uint32 round) external;
+
+    /// @notice Withholds a group's past and future points in a task, or releases them. Funders get back their value.
+    /// @dev Only the council, until `appealSeconds` after the task's end.
+    /// @param task The task's number.
+    /// @param group The group's number.
+    /// @param isWithheld False to release them.
+    /// @param reason The council's reason, of 1 to 1,024 bytes.
+    function withholdPoints(uint64 task, uint64 group, bool isWithheld, string calldata reason) external;
 
     // -------------------------------------------------------------------------------------------------------- messages
 
@@ -238,15 +282,20 @@ interface IRounds is IGoverned {
     /// @return Whether `advance(task)` would succeed now.
     function isDue(uint64 task) external view returns (bool);
 
+    /// @notice Returns the time from which the helper may end the current phase of the task's open round.
+    /// @param task The task's number.
+    /// @return Zero if it has not announced that, and a time after the deadline if a node has kept it.
+    function earliestEndOf(uint64 task) external view returns (uint64);
+
     /// @notice Returns a group's balance in a task.
     /// @param task The task's number.
     /// @param group The group's number.
-    /// @return The sum of its points in the rounds that are not voided. It can be negative.
+    /// @return The sum of its points in the rounds that are not voided, which can be negative. Zero while withheld.
     function pointsOf(uint64 task, uint64 group) external view returns (int64);
 
     /// @notice Returns the points that a task owes payment for.
     /// @param task The task's number.
-    /// @return The sum of the positive balances.
+    /// @return The sum of the positive balances that are not withheld.
     function earnedOf(uint64 task) external view returns (uint64);
 
     /// @notice Counts a task's rounds. A round is open while the two numbers differ.

@@ -9,7 +9,7 @@ import {IRegistry} from "./IRegistry.sol";
 /// @title ITasks
 /// @notice The fine-tuning tasks: their terms, their lifecycle, and the nodes that approve them.
 /// @dev Every function reverts with `TaskUnknown` for an unknown task. Approvals and revocations are signed by the
-/// node's signing key, and anyone may relay them. EIP-712 domain: name `Collegium`, version `4`, this contract.
+/// node's signing key, and anyone may relay them. EIP-712 domain: name `Collegium`, version `5`, this contract.
 interface ITasks is IGoverned {
     /// @notice Emitted when the council creates a task.
     /// @param task The task's number.

@@ -29,21 +29,19 @@ struct Ballot {
 /// @param proposer The proposer's account.
 /// @param standing The proposal's standing.
 /// @param effect The proposal's effect, in micronats.
+/// @param isSupported Whether at least half of its judges passed it.
 struct Verdict {
     address proposer;
     Standing standing;
     int256 effect;
+    bool isSupported;
 }
 
 /// @notice The result of a round's vote.
 /// @param drawnProposers The number of drawn proposers, including those without an opened proposal.
-/// @param tolerance The largest loss increase that an accepted proposal may cause, in micronats.
-/// @param ballots One ballot for each drawn voter.
 /// @param verdicts One verdict for each opened proposal, in the order of the ballots' scores.
 struct Tally {
     uint256 drawnProposers;
-    int256 tolerance;
-    Ballot[] ballots;
     Verdict[] verdicts;
 }
 
@@ -51,8 +49,8 @@ struct Tally {
 /// @notice The rules of a round as pure functions: draw, tally, outcome and points.
 /// @dev `docs/reference/protocol.md` specifies them, and `contracts/protocol/settlement.py` implements them in Python.
 /// Every division rounds towards zero.
-/// Every threshold is a share of the nodes that were drawn, never of those whose messages arrived,
-/// so a relayer that drops votes can abort a round but cannot change its decision.
+/// Every threshold is a share of the nodes that were drawn, never of those whose messages arrived. So a relayer that
+/// drops votes can abort a round but cannot change its decision, unless there are only three seats or voters.
 library Rules {
     /// @dev How the judges of one proposal voted: the drawn voters without its proposer. `passed` includes `gained`,
     /// the scores above 0. `failed` includes `broken`. UNAVAILABLE counts only in `judges`.
@@ -125,7 +123,7 @@ library Rules {
     /// @param ballots One ballot for each drawn voter. There are at least two.
     /// @param drawnProposers The number of drawn proposers.
     /// @param toleranceMicronats The largest loss increase that an accepted proposal may cause.
-    /// @return result The verdicts, together with the arguments that the outcome and the points depend on.
+    /// @return result The verdicts, together with the number of drawn proposers.
     function tally(
         address[] memory proposers,
         Ballot[] memory ballots,
@@ -133,11 +131,12 @@ library Rules {
         uint32 toleranceMicronats
     ) internal pure returns (Tally memory result) {
         int256 tolerance = int256(uint256(toleranceMicronats));
-        result = Tally(drawnProposers, tolerance, ballots, new Verdict[](proposers.length));
+        result = Tally(drawnProposers, new Verdict[](proposers.length));
         for (uint256 p; p < proposers.length; ++p) {
             VoteCount memory votes = _countVotes(ballots, p, proposers[p], tolerance);
             int256[] memory values = _sortedValues(ballots, p, proposers[p], votes.judges);
-            result.verdicts[p] = Verdict(proposers[p], _standing(votes), effect(values));
+            result.verdicts[p] =
+                Verdict(proposers[p], _standing(votes), effect(values), isAtLeastHalf(votes.passed, votes.judges));
         }
     }
 
@@ -169,7 +168,8 @@ library Rules {
         uint256 drawn = result.drawnProposers;
         // Up to half of the seats may be refused. Of two, that would let either make itself the whole model.
         uint256 minAccepted = seats == 2 ? 2 : Math.max(1, Math.saturatingSub(drawn, seats / 2));
-        if (drawn - refused < minAccepted) return Phase.Rejected;
+        // Two of three networks decide as they would alone, so a missing third proposal cannot save the round.
+        if ((seats == 3 ? result.verdicts.length : drawn) - refused < minAccepted) return Phase.Rejected;
         if (undecided != 0) return Phase.Aborted;
         if (accepted >= minAccepted && accepted + refused >= proposalQuorum(drawn, seats)) return Phase.Attesting;
         return Phase.Aborted;
@@ -179,15 +179,16 @@ library Rules {
     /// @param digests The digest that each drawn voter attested, or zero if it did not attest.
     /// @param scores The score that each drawn voter attested.
     /// @param minImprovementMicronats The lowest score that counts as an improvement.
+    /// @param isEndedEarly Whether the phase was ended without the missing voters, who then cannot save the model.
     /// @return outcome Final, Rejected or Aborted.
     /// @return aggregateDigest The digest of the new model if the outcome is Final, and zero otherwise.
     /// @return hasImproved Whether it is Final, and no majority attested that digest with less than the minimum.
-    function decide(bytes32[] memory digests, int32[] memory scores, uint32 minImprovementMicronats)
+    function decide(bytes32[] memory digests, int32[] memory scores, uint32 minImprovementMicronats, bool isEndedEarly)
         internal
         pure
         returns (Phase outcome, bytes32 aggregateDigest, bool hasImproved)
     {
-        bytes32 digest = _majorityDigest(digests);
+        bytes32 digest = majorityDigest(digests);
         if (digest == 0) return (Phase.Aborted, 0, false);
 
         uint256 good;
@@ -203,27 +204,48 @@ library Rules {
         // Half of the voters are enough, but never one alone.
         uint256 minGood = Math.max(2, (digests.length + 1) / 2);
         if (good >= minGood) return (Phase.Final, digest, !isMajority(belowMinimum, digests.length));
-        return (digests.length - bad < minGood ? Phase.Rejected : Phase.Aborted, 0, false);
+        return (isEndedEarly || digests.length - bad < minGood ? Phase.Rejected : Phase.Aborted, 0, false);
+    }
+
+    /// @notice Returns the entry that makes up more than half of `digests`, or zero if there is none.
+    function majorityDigest(bytes32[] memory digests) internal pure returns (bytes32) {
+        for (uint256 i; i < digests.length; ++i) {
+            uint256 count;
+            for (uint256 j; j < digests.length; ++j) {
+                if (digests[j] == digests[i]) ++count;
+            }
+            if (isMajority(count, digests.length)) return digests[i];
+        }
+        return 0;
     }
 
     // ---------------------------------------------------------------------------------------------------------- points
 
-    /// @notice Returns the points that a Final round gives for a proposal: one share, none, or minus one.
-    /// @dev Every drawn proposer has the same share, and an unearned share goes to nobody. What a node says about the
-    /// others therefore never changes its own points.
-    /// @param result The round's tally.
-    /// @param index The proposal's position in `result.verdicts`.
-    function points(Tally memory result, uint256 index) internal pure returns (int256) {
-        Verdict memory verdict = result.verdicts[index];
-        int256 share = int256(ROUND_POINTS / result.drawnProposers);
-        // The median fails only if a majority of the judges failed it, so a tie costs nothing.
-        if (verdict.effect < -result.tolerance) return -share;
-        if (verdict.standing != Standing.Accepted) return 0;
+    /// @notice Returns a drawn node's share of a round's points.
+    /// @param weight The node's pay weight.
+    /// @param proposersWeight The sum of the drawn proposers' pay weights.
+    function share(uint256 weight, uint256 proposersWeight) internal pure returns (int256) {
+        return int256(ROUND_POINTS * Math.min(weight, proposersWeight) / proposersWeight);
+    }
 
-        for (uint256 i; i < result.ballots.length; ++i) {
-            if (result.ballots[i].voter == verdict.proposer && !result.ballots[i].hasRevealed) return 0;
-        }
-        return share;
+    /// @notice Returns the shares that a played round gives a drawn node: one, none, or minus one.
+    /// @dev They depend neither on the node's scores nor on whether the round is Final or Rejected, and an unearned
+    /// share goes to nobody. What a node reports therefore never changes its own points.
+    /// @param isProposer Whether it was drawn to propose.
+    /// @param hasSkipped Whether it was drawn to vote, and did not reveal or did not attest the majority's aggregate.
+    /// @param isSupported Whether at least half of its proposal's judges passed it. That includes a tie of two, which
+    /// may keep the proposal out of the model, but must not let one judge take a rival's pay.
+    /// @param effectMicronats The effect of its proposal.
+    /// @param tolerance The largest loss increase that an accepted proposal may cause, in micronats.
+    function sharesEarned(bool isProposer, bool hasSkipped, bool isSupported, int32 effectMicronats, uint32 tolerance)
+        internal
+        pure
+        returns (int256)
+    {
+        if (!isProposer) return hasSkipped ? int256(-1) : int256(0);
+        // The median fails only if a majority of the judges failed it, so a tie costs nothing.
+        if (effectMicronats < -int256(uint256(tolerance))) return -1;
+        return isSupported && !hasSkipped ? int256(1) : int256(0);
     }
 
     // --------------------------------------------------------------------------------------------------------- private
@@ -251,13 +273,17 @@ library Rules {
     }
 
     function _standing(VoteCount memory votes) private pure returns (Standing) {
+        // Otherwise, two of three networks could not go on without the third.
+        if (votes.judges == 2 && votes.missing == 1) {
+            if (votes.passed == 1) return Standing.Accepted;
+            return votes.failed == 1 ? Standing.Refused : Standing.Unscored;
+        }
         // Broken leads to a fine, so a single judge's vote is not enough.
         if (votes.broken >= 2 && isMajority(votes.broken, votes.judges)) return Standing.Broken;
         if (isMajority(votes.failed, votes.judges)) return Standing.Refused;
-        // One of two judges decides alone only if it measured a gain. Seeing no harm does not answer an objection.
+        // One judge outvotes the other only if it measured a gain. Seeing no harm does not answer an objection.
         if (votes.judges == 2 && votes.passed == 1 && votes.gained == 0) {
-            if (votes.failed == 1) return Standing.Refused;
-            return votes.missing == 1 ? Standing.Undecided : Standing.Unscored;
+            return votes.failed == 1 ? Standing.Refused : Standing.Unscored;
         }
         if (isAtLeastHalf(votes.passed, votes.judges)) return Standing.Accepted;
         if (isAtLeastHalf(votes.passed + votes.missing, votes.judges)) return Standing.Undecided;
@@ -289,18 +315,6 @@ library Rules {
     function _nearestToZero(int256 lower, int256 upper) private pure returns (int256) {
         if (lower > 0) return lower;
         if (upper < 0) return upper;
-        return 0;
-    }
-
-    /// @dev Returns the entry that makes up more than half of `digests`, or zero if there is none.
-    function _majorityDigest(bytes32[] memory digests) private pure returns (bytes32) {
-        for (uint256 i; i < digests.length; ++i) {
-            uint256 count;
-            for (uint256 j; j < digests.length; ++j) {
-                if (digests[j] == digests[i]) ++count;
-            }
-            if (isMajority(count, digests.length)) return digests[i];
-        }
         return 0;
     }
 }

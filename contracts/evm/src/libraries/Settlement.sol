@@ -4,6 +4,8 @@ pragma solidity ^0.8.30;
 import {Math} from "@openzeppelin/contracts/utils/math/Math.sol";
 import {SafeCast} from "@openzeppelin/contracts/utils/math/SafeCast.sol";
 
+import "../Errors.sol" as Errors;
+import {IRegistry} from "../interfaces/IRegistry.sol";
 import {IRounds} from "../interfaces/IRounds.sol";
 import {Header, Participant, Results, Round, Seat, Series} from "../RoundState.sol";
 import {Fault, Phase, ResultView, Standing} from "../Types.sol";
@@ -16,6 +18,8 @@ import {Ballot, Rules, Tally} from "./Rules.sol";
 library Settlement {
     using SafeCast for int256;
     using SafeCast for uint256;
+
+    uint256 private constant MAX_REASON_BYTES = 1024;
 
     /// @notice Draws the proposers and voters, sets the context of Training, and emits `Drawn`.
     /// @param round The round, in Requested, with its seed set.
@@ -55,7 +59,7 @@ library Settlement {
     }
 
     /// @notice Stores each proposal's standing and effect, and emits `Tallied`.
-    /// @dev If Attesting follows, also sets its context and stores the points that the round will give if it is Final.
+    /// @dev If Attesting follows, also sets its context.
     /// @param round The round, at the end of Revealing.
     /// @param task The task's number.
     /// @param number The round's number.
@@ -74,13 +78,13 @@ library Settlement {
             standings[i] = result.verdicts[i].standing;
             effects[i] = result.verdicts[i].effect.toInt32();
             round.participants[nodes[i]].standing = standings[i];
+            round.participants[nodes[i]].isSupported = result.verdicts[i].isSupported;
             round.participants[nodes[i]].effectMicronats = effects[i];
         }
 
         next = Rules.phaseAfterTally(result, round.seats.length);
         if (next == Phase.Attesting) {
             round.header.context = _context(abi.encode(round.header.context, standings, effects));
-            _storePoints(round, result);
         }
 
         emit IRounds.Tallied(task, number, nodes, standings, effects);
@@ -91,36 +95,87 @@ library Settlement {
     /// @param minImprovementMicronats The lowest score that counts as an improvement.
     /// @return outcome Final, Rejected or Aborted.
     function decide(Round storage round, uint32 minImprovementMicronats) external returns (Phase outcome) {
-        address[] memory voters = _voters(round);
-        bytes32[] memory digests = new bytes32[](voters.length);
-        int32[] memory scores = new int32[](voters.length);
-        for (uint256 i; i < voters.length; ++i) {
-            digests[i] = round.participants[voters[i]].attestedDigest;
-            scores[i] = round.participants[voters[i]].attestedMicronats;
-        }
+        (bytes32[] memory digests, int32[] memory scores) = _attestations(round);
         Header storage header = round.header;
-        (outcome, header.aggregateDigest, header.hasImproved) = Rules.decide(digests, scores, minImprovementMicronats);
+        (outcome, header.aggregateDigest, header.hasImproved) =
+            Rules.decide(digests, scores, minImprovementMicronats, round.endedEarly[Phase.Attesting]);
     }
 
-    /// @notice Adds the points of a Final round to the groups' balances.
+    /// @notice Stores the points of a played round, and adds them to the groups' balances.
     /// @param series The task's rounds.
-    /// @param round The round.
-    function creditPoints(Series storage series, Round storage round) external {
+    /// @param round The round, at the end of its last phase.
+    /// @param registry The source of the groups' pay weights.
+    function creditPoints(Series storage series, Round storage round, IRegistry registry) external {
+        (bytes32[] memory digests,) = _attestations(round);
+        // Zero, like every voter's, if the round was rejected before Attesting.
+        bytes32 aggregateDigest = Rules.majorityDigest(digests);
+        uint256 proposersWeight;
         for (uint256 i; i < round.seats.length; ++i) {
             Seat storage seat = round.seats[i];
-            _credit(series, seat.group, round.participants[seat.node].points);
+            if (round.participants[seat.node].proposerRank != 0) proposersWeight += registry.payWeightOf(seat.group);
+        }
+
+        for (uint256 i; i < round.seats.length; ++i) {
+            Seat storage seat = round.seats[i];
+            Participant storage node = round.participants[seat.node];
+            bool hasSkipped = node.voterRank != 0 && !(node.hasRevealed && node.attestedDigest == aggregateDigest);
+            int256 shares = Rules.sharesEarned(
+                node.proposerRank != 0,
+                hasSkipped,
+                node.isSupported,
+                node.effectMicronats,
+                series.terms.toleranceMicronats
+            );
+            if (shares == 0) continue;
+
+            node.points = (shares * Rules.share(registry.payWeightOf(seat.group), proposersWeight)).toInt32();
+            _credit(series, seat.group, node.points);
         }
     }
 
-    /// @notice Voids the Final rounds from the latest back to `first`, and emits `RoundVoided` for each.
+    /// @notice Withholds or releases all of a group's points in a task, and emits `PointsWithheld`.
     /// @param series The task's rounds.
     /// @param task The task's number.
-    /// @param first The number of a Final round that is not voided.
+    /// @param group The group's number.
+    /// @param isWithheld False to release them.
+    /// @param reason The council's reason.
+    function withhold(Series storage series, uint64 task, uint64 group, bool isWithheld, string calldata reason)
+        external
+    {
+        if (bytes(reason).length == 0 || bytes(reason).length > MAX_REASON_BYTES) revert Errors.InvalidReason();
+
+        series.earned -= _payable(series, group);
+        series.isWithheld[group] = isWithheld;
+        series.earned += _payable(series, group);
+
+        emit IRounds.PointsWithheld(task, group, isWithheld, reason);
+    }
+
+    /// @notice Cancels the announced early end of the current phase, and emits `DeadlineKept`.
+    /// @param round The round, in a phase from Training to Attesting.
+    /// @param task The task's number.
+    /// @param number The round's number.
+    /// @param node The node that asks for it. The phase must still lack its message.
+    function keepDeadline(Round storage round, uint64 task, uint32 number, address node) external {
+        (Phase phase, uint64 deadline) = (round.header.phase, round.header.deadline);
+        uint64 earliestEnd = round.earliestEnds[phase];
+        if (earliestEnd == 0 || earliestEnd > deadline) revert Errors.NotAnnounced();
+        if (!_isAwaited(round.participants[node], phase)) revert Errors.NotAwaited(node);
+
+        round.earliestEnds[phase] = deadline + 1;
+
+        emit IRounds.DeadlineKept(task, number, phase, node);
+    }
+
+    /// @notice Voids the played rounds from the latest back to `first`, and emits `RoundVoided` for each.
+    /// @param series The task's rounds.
+    /// @param task The task's number.
+    /// @param first The number of a played round that is not voided.
     function voidFrom(Series storage series, uint64 task, uint32 first) external {
         series.parentDigest = series.rounds[first].header.parentDigest;
         for (uint32 number = series.closed; number >= first; --number) {
             Round storage round = series.rounds[number];
-            if (round.header.phase != Phase.Final || round.header.isVoided) continue;
+            if (round.header.phase == Phase.Aborted || round.header.isVoided) continue;
 
             round.header.isVoided = true;
             for (uint256 i; i < round.seats.length; ++i) {
@@ -146,13 +201,12 @@ library Settlement {
     /// @param round The round.
     /// @return results The nodes, ascending, with their points and faults. Empty until the round is closed.
     function listResults(Round storage round) external view returns (Results memory results) {
-        bool isFinal = round.header.phase == Phase.Final;
         ResultView[] memory found = new ResultView[](round.header.proposers + round.header.voters);
         uint256 count;
         for (uint256 i; i < round.seats.length; ++i) {
             address node = round.seats[i].node;
             Participant storage participant = round.participants[node];
-            int32 points = isFinal ? participant.points : int32(0);
+            int32 points = participant.points;
             Fault fault = participant.fault;
             if (points != 0 || fault != Fault.None) found[count++] = ResultView(node, points, fault);
         }
@@ -192,21 +246,36 @@ library Settlement {
         return Rules.isMajority(header.reveals, header.commits);
     }
 
-    function _storePoints(Round storage round, Tally memory result) private {
-        for (uint256 i; i < result.verdicts.length; ++i) {
-            round.participants[result.verdicts[i].proposer].points = Rules.points(result, i).toInt32();
+    function _isAwaited(Participant storage node, Phase phase) private view returns (bool) {
+        if (phase == Phase.Training) return node.proposerRank != 0 && node.seal == 0;
+        if (phase == Phase.Opening) return node.seal != 0 && node.adapterDigest == 0;
+        if (phase == Phase.Committing) return node.voterRank != 0 && node.commitment == 0;
+        if (phase == Phase.Revealing) return node.commitment != 0 && !node.hasRevealed;
+        return node.voterRank != 0 && node.attestedDigest == 0;
+    }
+
+    /// @dev Returns each drawn voter's attested digest and score, or zeros.
+    function _attestations(Round storage round) private view returns (bytes32[] memory digests, int32[] memory scores) {
+        address[] memory voters = _voters(round);
+        digests = new bytes32[](voters.length);
+        scores = new int32[](voters.length);
+        for (uint256 i; i < voters.length; ++i) {
+            digests[i] = round.participants[voters[i]].attestedDigest;
+            scores[i] = round.participants[voters[i]].attestedMicronats;
         }
     }
 
-    /// @dev Adds `points` to a group's balance, and keeps `series.earned` the sum of the positive balances.
+    /// @dev Adds `points` to a group's balance, and keeps `series.earned` the sum of the payable balances.
     function _credit(Series storage series, uint64 group, int32 points) private {
         if (points == 0) return;
-        int64 oldBalance = series.balances[group];
-        int64 newBalance = oldBalance + points;
+        series.earned -= _payable(series, group);
+        series.balances[group] += points;
+        series.earned += _payable(series, group);
+    }
 
-        series.balances[group] = newBalance;
-        if (oldBalance > 0) series.earned -= uint64(oldBalance);
-        if (newBalance > 0) series.earned += uint64(newBalance);
+    function _payable(Series storage series, uint64 group) private view returns (uint64) {
+        int64 balance = series.balances[group];
+        return balance > 0 && !series.isWithheld[group] ? uint64(balance) : 0;
     }
 
     function _computeTally(Round storage round, uint32 toleranceMicronats) private view returns (Tally memory) {

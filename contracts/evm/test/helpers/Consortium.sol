@@ -152,12 +152,12 @@ contract Consortium {
         return create(terms_, first(seats));
     }
 
-    /// Creates a task with the product's default rules for the first `seats` nodes. Only two need a lower `minSeats`.
+    /// Creates a task with the product's default rules for the first `seats` nodes.
     function startWithDefaults(uint256 seats) external returns (uint64) {
         grow(seats);
         Terms memory terms_ = terms();
         (terms_.rounds, terms_.proposers, terms_.voters) = (DEFAULT_ROUNDS, DEFAULT_PROPOSERS, DEFAULT_VOTERS);
-        terms_.minSeats = seats == 2 ? 2 : DEFAULT_MIN_SEATS;
+        terms_.minSeats = DEFAULT_MIN_SEATS;
         terms_.toleranceMicronats = DEFAULT_TOLERANCE_MICRONATS;
         terms_.earlyStoppingRounds = DEFAULT_EARLY_STOPPING_ROUNDS;
         terms_.minImprovementMicronats = DEFAULT_MIN_IMPROVEMENT_MICRONATS;
@@ -397,7 +397,7 @@ contract Consortium {
     function typed(address verifier, string memory kind, bytes memory fields) public view returns (bytes32) {
         bytes32 domainType =
             keccak256("EIP712Domain(string name,string version,uint256 chainId,address verifyingContract)");
-        bytes memory domain = abi.encode(domainType, keccak256("Collegium"), keccak256("4"), block.chainid, verifier);
+        bytes memory domain = abi.encode(domainType, keccak256("Collegium"), keccak256("5"), block.chainid, verifier);
         bytes32 structHash = keccak256(abi.encodePacked(keccak256(bytes(kind)), fields));
         return keccak256(abi.encodePacked(hex"1901", keccak256(domain), structHash));
     }

@@ -27,7 +27,7 @@ from contracts.protocol.signatures import recover_signer
 from contracts.protocol.views import NodeView
 from deploy.node.cli import app
 from tests.chain.anvil import RICH_KEYS, Anvil, running_anvil
-from tests.chain.consortium import ChainConsortium
+from tests.chain.consortium import RELAYER_KEY, ChainConsortium
 from tests.chain.scripted_nodes import RoundScript, build_adapter
 from tests.support.flower_rig import until
 from tests.support.hub_double import TOKEN_TEXT, HubDouble
@@ -38,6 +38,7 @@ from tier_global.keys import create_key
 from tier_global.node.config import NodeConfig
 from tier_global.node.database import StoredAttestation, StoredProposal, StoredVote
 from tier_global.node.factory import open_node_database
+from tier_global.node.transaction import answer_early_end
 from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_global.rounds.hub_client import HttpHub
 from tier_global.rounds.stages import Stage
@@ -514,6 +515,35 @@ def test_node_submits_every_round_message_without_the_hub(
 
     assert chain.round(task, 1).phase is Phase.FINAL
     assert "no round" in submit()
+
+
+def test_a_working_node_answers_an_announced_early_end(
+    consortium: ChainConsortium, deployment_file: Path, tmp_path: Path
+) -> None:
+    chain = JsonRpcChainView(consortium.anvil.rpc_url, consortium.deployment)
+    task = consortium.create_task(gate=ZERO_ADDRESS)
+    node = (state := chain.round(task, consortium.open_round(task))).proposers[0]
+    init(tmp_path / "node", consortium, deployment_file, node)
+    write_private(tmp_path / "node/node.key", consortium.nodes[node].key)
+    consortium.anvil.give_gas(consortium.nodes[node].signer)
+    config = NodeConfig.load(tmp_path / "node/node.toml")
+    (job := config.state_folder / f"rounds/{task}-1/train-a").mkdir(parents=True)
+    consortium.submit_phase(task, RoundScript(silent_proposers=[node]))
+
+    consortium.send("Rounds", "announceEarlyEnd", task, 1, Phase.TRAINING, key=RELAYER_KEY)
+    assert answer_early_end(config, chain, task) is None, "a node without work delays nobody"
+    (job / "progress.json").write_text('{"stage": "training", "done": 1, "total": 9}')
+    assert answer_early_end(config, chain, task) is not None
+    assert chain.read(int, "Rounds", "earliestEndOf", task) > state.deadline_unix_s
+    assert answer_early_end(config, chain, task) is None
+
+    digest = consortium.artifacts.store(build_adapter(1))
+    header = {"node": node, "task": task, "round": 1, "context": state.context}
+    opening = Opening(**header, adapter_digest=digest, report_digest=digest)
+    with open_node_database(config) as database:
+        database.store(StoredProposal(opening=opening, report="", seconds={}), task, 1, state.context)
+    assert answer_early_end(config, chain, task) is not None
+    assert chain.round(task, 1).awaited == ()
 
 
 # node status and start

@@ -280,7 +280,7 @@ def test_two_networks_see_the_only_score(scenario: Scenario, hub: Hub) -> None:
     assert message("standing-reason-one-voter", effect=nats(-349_000), limit=nats(-250_000)) in page
     assert message("standing-reason-unusable") in page
     add_task_template(scenario)
-    assert re.search('value="3"[^>]* name="min_seats"', hub.browser().get("/tasks/new").text)
+    assert re.search('value="2"[^>]* name="min_seats"', hub.browser().get("/tasks/new").text)
     for node in (CASSARATE, DOUBS):
         scenario.execute(Dismiss(node=node))
     assert re.search('value="2"[^>]* name="min_seats"', hub.browser().get("/tasks/new").text)
@@ -381,7 +381,9 @@ def test_a_fault_without_money(scenario: Scenario, hub: Hub) -> None:
     scenario.play_round(WITHOUT_BIRS)
     hub.assert_get(f"/tasks/1/rounds/1/faults/{BIRS}", "fault-no-fine", contains=message("no-earlier-faults"))
     hub.assert_get("/ledger", "ledger")
-    hub.assert_get("/ledger", "ledger-own", node=BIRS, contains=message("summary-ledger-own", points="0.0"))
+    hub.assert_get(
+        "/ledger", "ledger-own", node=BIRS, contains=message("summary-ledger-own", points="−333.3")
+    )
     assert message("collateral") not in hub.browser().get("/ledger").text
 
 

@@ -1,10 +1,11 @@
-"""The task page shows each network's evidence of new work, or says why there is none."""
+"""The task page shows each network's evidence of new work, and the admin acts on pay and enrolment."""
 
 import re
 
 import pytest
 
 from contracts.api.tasks import WorkEvidence
+from contracts.protocol.governance_actions import SetPayWeight
 from orchestrator.tasks.tables import WorkEvidenceRecord
 from tests.support.dashboard_scenario import (
     AARE,
@@ -48,3 +49,22 @@ def test_flagged_network_is_shown_with_a_caution(scenario: Scenario) -> None:
 )
 def test_task_without_evidence_says_why(scenario: Scenario, rounds: int, note: str) -> None:
     assert show(scenario, WorkEvidence(compared_rounds=rounds, scores={}, flagged=())) == ({}, [note])
+
+
+def test_the_admin_drafts_a_pay_weight(scenario: Scenario) -> None:
+    scenario.set_up_task()
+    admin, path = signed_in_client(scenario, create_test_app(scenario), "admin"), f"/networks/{AARE}"
+    assert not admin.post(f"{path}/pay-weight", data={"weight_percent": "0"}).is_success
+    drafted = admin.post(f"{path}/pay-weight", data={"weight_percent": "250"})
+    assert message("action-set_pay_weight", name=NAMES[AARE], n=250) in visible_text(drafted.text)
+
+    scenario.execute(SetPayWeight(group=scenario.chain.state.nodes[AARE].group, weight_percent=250))
+    assert message("progress-percent", n=250) in visible_text(admin.get(path).text)
+
+
+def test_the_admin_starts_a_task_with_those_who_are_ready(scenario: Scenario) -> None:
+    scenario.set_up_task(approved=(AARE, BIRS), enrolment_s=86_400, min_seats=2)
+    admin, path = signed_in_client(scenario, create_test_app(scenario), "admin"), f"/tasks/{TASK}"
+    assert f"{path}/start" in admin.get(path).text
+    assert admin.post(f"{path}/start").is_success
+    assert f"{path}/start" not in admin.get(path).text

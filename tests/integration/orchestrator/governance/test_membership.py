@@ -232,7 +232,7 @@ def test_a_voided_round_keeps_its_faults_and_loses_its_points(
     rig.execute_action(VoidRound(task=1, round=1))
     assert not any(rig.get("/v1/tasks/1")["points"].values())
     code, data = collegium("api", "list_points", "task=1")
-    assert (code, [each["is_voided"] for each in data["items"]]) == (ExitCode.OK, [True] * 3)
+    assert (code, [each["is_voided"] for each in data["items"]]) == (ExitCode.OK, [True] * 4)
     (fault,) = collegium("api", "list_faults")[1]["items"]
     assert (fault["node"], fault["fault"], fault["fine"]) == (silent, "silent", None)
     with rig.database.read() as unit:

@@ -43,7 +43,9 @@ def test_fines_are_booked_and_everybody_is_paid_when_it_is_due(rig: Rig) -> None
     rig.step()
     paid, points = get_treasury(rig), rig.get("/v1/tasks/1")["points"]
     assert len(paid["claimed"]) == 3
-    assert paid["claimed"] == {group: str(POOL * units // 10**6) for group, units in points.items() if units}
+    assert paid["claimed"] == {
+        group: str(POOL * units // 10**6) for group, units in points.items() if units > 0
+    }
     assert sum(map(int, paid["claimed"].values())) + int(paid["refunded"]) == POOL
     assert not rig.worker.reconciler.run_once().has_queued
     assert rig.get("/v1/intents?status=refused")["items"] == []

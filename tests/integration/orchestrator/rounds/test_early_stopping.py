@@ -73,15 +73,14 @@ def test_a_task_stops_and_stays_stopped_after_a_restart_and_a_rebuild(rig: Rig) 
     assert rig.admin.get("/v1/tasks/2/improvements").json()["code"] == "not_found"
 
 
-def test_a_stopped_task_pays_and_refunds_without_the_council(rig: Rig) -> None:
+def test_a_stopped_task_pays_the_whole_pool_without_the_council(rig: Rig) -> None:
     rig.start_task_with_money(**RULE, early_stopping_rounds=1)
     play(rig, 1, 0)
     assert list_decisions(rig) == []
 
     rig.chain.mine(seconds=task_terms().appeal_s + 1)
-    rig.step_until(lambda: int(rig.get(TASK)["treasury"]["refunded"]) >= POOL * 4 // 5)
+    rig.step_until(lambda: sum(map(int, rig.get(TASK)["treasury"]["claimed"].values())) > 0.999 * POOL)
     task = settle(rig)
-    assert task["treasury"]["claimed"]
     assert set(task["treasury"]["collateral"].values()) == {"0"}
 
 

@@ -8,14 +8,16 @@ import pytest
 from sqlalchemy import select
 
 from contracts.protocol.phase import Phase
+from contracts.protocol.settlement import GRACE_PERIOD_S
 from orchestrator.chain.outbox.tables import IntentRow
+from orchestrator.chain.ports import AnnounceEarlyEnd, EndPhaseEarly
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.governance.members.tables import Contact
 from orchestrator.reports.consortium import ConsortiumView
 from orchestrator.reports.notices import list_notices
 from orchestrator.rounds.absences import load_absences
 from orchestrator.tasks.lifecycle import store_reports
-from orchestrator.worker.absentees import GRACE_S, MAX_REPORT_AGE_S, RECOVERY_S, AbsenteeTracker
+from orchestrator.worker.absentees import MAX_REPORT_AGE_S, MIN_ABSENCE_S, RECOVERY_S, AbsenteeTracker
 from orchestrator.worker.waits import RoundPrerequisites
 from tests.support.dashboard_scenario import NAMES, PROPOSERS, Scenario
 from tests.support.dashboard_showcase import build_task_report
@@ -36,13 +38,21 @@ class Hub(Scenario):
         self._absentees = AbsenteeTracker(self.database, self, lambda: self.readiness)
 
     def start(self, min_seats: int = 3) -> None:
-        self.set_up_task(min_seats=min_seats)
+        self.set_up_task(min_seats=min_seats, training_s=3600, committing_s=3600, attesting_s=3600)
         self.train_without_one()
         assert self.wait(2 * RECOVERY_S) == [], "a slow network is not absent"
 
     def train_without_one(self) -> None:
         self.request()
         self.propose(OTHER_PROPOSERS)
+
+    def end_phase_early(self) -> None:
+        """Pass the grace period, in which the hub keeps watching, and end the phase."""
+        place = TASK, self.round_number, self.round.phase
+        self.send(AnnounceEarlyEnd(*place))
+        assert place[2] not in self.wait(GRACE_PERIOD_S - 5, "end_phase_early")
+        self.wait(5)
+        self.send(EndPhaseEarly(*place))
 
     def skip_to_voting(self) -> None:
         self.end_phase_early()
@@ -54,13 +64,13 @@ class Hub(Scenario):
             store_reports(unit, ABSENT, [report], self.time_unix_s)
             unit.merge(Contact(ABSENT, self.time_unix_s, None))
 
-    def wait(self, seconds: int = 2 * GRACE_S) -> list[Phase]:
-        """Let time pass, and return all the phases that the hub has tried to end."""
+    def wait(self, seconds: int = 2 * MIN_ABSENCE_S, kind: str = "announce_early_end") -> list[Phase]:
+        """Let time pass, and return all the phases for which the hub has queued this kind of call."""
         for _ in range(0, seconds, 5):
             self.time_unix_s += 5
             self._absentees.run_once()
         with self.database.read() as unit:
-            query = select(IntentRow).filter_by(kind="end_phase_early").order_by(IntentRow.id)
+            query = select(IntentRow).filter_by(kind=kind).order_by(IntentRow.id)
             return [Phase(row.payload["phase"]) for row in unit.scalars(query)]
 
 
@@ -74,7 +84,7 @@ def hub(tmp_path: Path) -> Iterator[Hub]:
 def test_only_the_first_phase_waits_for_a_node_that_is_off(hub: Hub) -> None:
     hub.start()
     hub.readiness = RoundPrerequisites(online=OTHERS)
-    assert hub.wait(GRACE_S) == []
+    assert hub.wait(MIN_ABSENCE_S) == []
     assert hub.wait() == [Phase.TRAINING]
     hub.skip_to_voting()
     hub.commit(OTHERS)
@@ -92,6 +102,18 @@ def test_only_the_first_phase_waits_for_a_node_that_is_off(hub: Hub) -> None:
         (notice,) = list_notices(ConsortiumView(unit, hub), "https://hub.example.org", 300)
     assert NAMES[ABSENT] in notice.text
     assert shown == dict.fromkeys(("training", "committing", "attesting"), "not_connected")
+
+
+@pytest.mark.parametrize("keeps_deadline", [False, True])
+def test_the_end_follows_the_grace_period_unless_the_node_objects(hub: Hub, keeps_deadline: bool) -> None:
+    hub.start()
+    hub.readiness = RoundPrerequisites(online=OTHERS)
+    assert hub.wait() == [Phase.TRAINING]
+    hub.send(AnnounceEarlyEnd(TASK, 1, Phase.TRAINING))
+    if keeps_deadline:
+        hub.mine(lambda state: state.keep_deadline(TASK, 1, Phase.TRAINING, ABSENT), sender=ABSENT)
+    assert hub.wait(GRACE_PERIOD_S - 5, "end_phase_early") == []
+    assert hub.wait(10, "end_phase_early") == ([] if keeps_deadline else [Phase.TRAINING])
 
 
 @pytest.mark.parametrize(
@@ -123,7 +145,7 @@ def test_short_outages_and_a_failed_job_are_waited_for(hub: Hub) -> None:
     hub.report(east="ready failed")
     for online in (OTHERS, NAMES, OTHERS, NAMES):
         hub.readiness = RoundPrerequisites(online=online)
-        assert hub.wait(GRACE_S) == []
+        assert hub.wait(MIN_ABSENCE_S) == []
 
 
 def test_a_round_waits_if_too_few_would_remain(hub: Hub) -> None:

@@ -155,7 +155,7 @@ def test_order_of_a_documents_fields_is_no_difference(rig: Rig, repairs: Repairs
 
 
 TAMPERING = (
-    (edited("council", "{", '{"extra":1,'), ": body is "),
+    (edited("council", '"members"', '"extra":1,"members"'), ": body is "),
     (edited("round", '"phase":7', '"phase":3'), ": phase is 3, but 7"),
     (edited("task", "{", "no JSON"), "chain_documents, kind task, key 0000000001, block "),
     ("DELETE FROM chain_documents WHERE kind = 'round'", ": the row is missing"),

@@ -49,7 +49,7 @@ def task(tmp_path_factory: pytest.TempPathFactory) -> DraftedTask:
         rows,
         ["--epsilon=8"],
         rounds=2,
-        privacy={"max_steps": 20},
+        privacy={"max_steps": 20, "vote_noise_multiplier": 3.0},
     )
 
 
@@ -249,7 +249,7 @@ def test_an_ended_task_returns_what_it_has_not_spent(
     site: Site, task: DraftedTask, used: list[set[bytes | None]]
 ) -> None:
     other = approve_variant(site, task, name="other")
-    spent = [(task.spec.privacy, usage) for usage in (Usage(train=10), Usage(20, 3, 0, 2))]
+    spent = [(task.spec.privacy, usage) for usage in (Usage(train=10), Usage(20, 0, 0, 2))]
     limits = PRIVACY_LIMITS | {"max_total_epsilon": compose_tasks(spent, 1e-5) + 0.01}
     site.hospital.change_policy({"privacy": limits}, None)
     assert [work_anew(site, task), work_anew(site, other)] == [None, None]

@@ -150,9 +150,14 @@ def test_rounding_needs_the_file_once_but_no_consent(table: DraftedTask, site: S
     approve(site, tmp_path, "--initial-adapter", tmp_path / "adapter.safetensors")
     assert site.hospital.read_policy().grants[spec.digest].outside_weights == ()
     # A site that joins late never gets the initial adapter.
-    assert decode_failure(run_request(get_settings(site), spec, "train", table.initial)) is None
+    assert (
+        decode_failure(run_request(get_settings(site), spec, "train", table.initial, round_number=2)) is None
+    )
     restored = get_settings(site, state_folder=tmp_path / "restored")
-    assert decode_refusal_rule(run_request(restored, spec, "train", table.initial)) is Rule.WEIGHTS
+    assert (
+        decode_refusal_rule(run_request(restored, spec, "train", table.initial, round_number=2))
+        is Rule.WEIGHTS
+    )
     assert decode_failure(run_request(restored, spec, "train", data)) is None
 
 

@@ -96,7 +96,7 @@ for attempt in (
     site.run("plugin", "--approve", spec.plugin, "--wheel", wheel, "--yes")
     site.join(task, "public")
     policy = policy_file.read_bytes()
-    for work in ("train", "evaluate", "statistics"):
+    for work in ("train", "statistics"):
         assert not is_failure(site.request(task, work))
     assert site.hospital.prepare_audit(spec, "public").run(None, 1, len).members
     site.hospital.personalize(spec, task.initial, spec.initial_adapter_digest, 1, len)
@@ -109,7 +109,7 @@ for attempt in (
     # The worker and the doctor start the kind as an installation does, without a fork.
     set_settings(site.hospital.file, device="cpu", workers={"per_machine": 1})
     site.hospital = Hospital.load(site.hospital.file)
-    assert not is_failure(site.request(task, "evaluate"))
+    assert not is_failure(site.request(task, "train"))
     checks = {each.name: each for each in site.hospital.run_doctor(spec)}
     assert checks["trial round"].state == "ok", checks
 

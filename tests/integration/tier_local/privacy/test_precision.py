@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 import collegium
+from contracts.task.probes import NO_SCORES_NOTICE
 from tests.support.kind_data import Rows, make_table
 from tests.support.kind_tasks import DraftedTask, Site
 from tier_local.privacy.accounting import approximate_vote_noise
@@ -33,7 +34,7 @@ def make_study(patients: int) -> Rows:
 def draft(patients: int) -> tuple[collegium.Task, list[str]]:
     lines: list[str] = []
     task = collegium.draft(make_study(patients), kind=TABLE, rounds=1, warn=lines.append)
-    return task, [each for each in lines if each.startswith("warning")]
+    return task, [each for each in lines if each.startswith("warning") and NO_SCORES_NOTICE not in each]
 
 
 @pytest.mark.usefixtures("no_memory_limit")

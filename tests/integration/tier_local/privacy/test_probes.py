@@ -7,10 +7,7 @@ import pytest
 import collegium
 from collegium.task_folder import BuiltTask
 from contracts.errors import InvalidTaskSpecError
-from contracts.protocol.phase import Phase
-from contracts.protocol.settlement import Standing
-from contracts.task.draft import NO_SCORES_NOTICE
-from contracts.task.probes import PROBES_FILE
+from contracts.task.probes import NO_SCORES_NOTICE, PROBES_FILE
 from tests.integration.tier_local.privacy.test_precision import TABLE, make_study
 from tests.support.kind_data import make_table
 from tests.support.kind_tasks import DraftedTask, Site
@@ -21,7 +18,7 @@ from tier_local.site.policy.egress import EgressEvent, PrivacyEvent, read_rows
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 ROWS = make_study(3400)
 PATIENTS = ROWS[:3000]
-PUBLIC = [{"age": row["age"] + at / 1000, "label": row["label"]} for at, row in enumerate(ROWS[3000:])]
+PUBLIC = [{"age": row["age"] + (at + 1) / 1000, "label": row["label"]} for at, row in enumerate(ROWS[3000:])]
 
 
 def draft(folder: Path, warnings: list[str], **options: object) -> collegium.Task:
@@ -32,17 +29,18 @@ def draft(folder: Path, warnings: list[str], **options: object) -> collegium.Tas
 def test_probes_stop_poison_and_give_a_metric_without_reading_a_patient(tmp_path: Path) -> None:
     task = draft(tmp_path, warnings := [], probes=PUBLIC)
     assert task.spec.probes.records == len(PUBLIC)
-    assert NO_SCORES_NOTICE not in "".join(warnings) + task.to_toml()
+    assert NO_SCORES_NOTICE not in "".join(warnings)
 
     run = collegium.simulate(task, PATIENTS, out=tmp_path / "run", validate=False, malicious=["a"])
 
     first = run.rounds[0]
-    assert (first.phase, first.standings["a"]) == (Phase.FINAL, Standing.REFUSED)
+    assert (first.outcome, first.proposals["a"]) == ("final", "refused")
     assert first.probe_metric.name == "auroc"
     assert 0.5 < first.probe_metric.low < first.probe_metric.value < first.probe_metric.high
     entries = [row.entry for log in tmp_path.rglob("egress.jsonl") for row in read_rows(log.parent)]
     assert {each.use for each in entries if isinstance(each, PrivacyEvent)} <= {"train", "statistics"}
-    votes = [each for each in entries if isinstance(each, EgressEvent) and each.use == "evaluate"]
+    sent = [each for each in entries if isinstance(each, EgressEvent)]
+    votes = [each for each in sent if each.payloads[0].kind == "probe_losses"]
     assert votes
     assert not any(each.depends_on_records for each in votes)
 
@@ -51,16 +49,25 @@ def test_a_sample_supplies_probes_only_if_its_author_says_that_it_is_public(tmp_
     task = draft(tmp_path, warnings := [])
     assert task.spec.probes is None
     assert NO_SCORES_NOTICE in "".join(warnings)
-    assert NO_SCORES_NOTICE in task.to_toml()
+    task.save(tmp_path / "task.toml")
+    assert NO_SCORES_NOTICE in (tmp_path / "task.toml").read_text()
     built = draft(tmp_path, [], public_sample=True).build(tmp_path / "task")
     assert b"patient" not in built.probes_file.read_bytes()
+
+
+def test_simulate_warns_that_hospitals_train_on_the_probes(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    task = draft(tmp_path, [], public_sample=True).update(rounds=1)
+    collegium.simulate(task, PATIENTS, out=tmp_path / "run", validate=False)
+    assert "optimistic" in capsys.readouterr().err
 
 
 def test_other_probes_than_the_specs_are_refused(tmp_path: Path) -> None:
     folder = draft(tmp_path, [], probes=PUBLIC).build(tmp_path / "task").folder
     (folder / PROBES_FILE).write_bytes((folder / PROBES_FILE).read_bytes()[:-1])
     with pytest.raises(InvalidTaskSpecError):
-        BuiltTask.load(folder)
+        BuiltTask.read(folder)
     with pytest.raises(InvalidInputError):
         draft(tmp_path, [], probes=PUBLIC[:99])
 

@@ -23,11 +23,14 @@ EXAMPLES = (
     governance_actions.Admit(node=address(1), signer=address(2), group=(1 << 60) + 1),
     governance_actions.Dismiss(node=address(1)),
     governance_actions.NameHelper(helper=address(1)),
+    governance_actions.SetPayWeight(group=2, weight_percent=250),
     governance_actions.CreateTask(terms=TERMS),
     governance_actions.Pause(task=3),
     governance_actions.Unpause(task=3),
     governance_actions.Cancel(task=3),
     governance_actions.VoidRound(task=3, round=5),
+    # A reason is text, even if it looks like an address.
+    governance_actions.WithholdPoints(task=3, group=2, reason="0x" + "ab" * 20),
     governance_actions.Waive(task=3, round=5, node=address(1)),
     governance_actions.SetMember(member=address(1), is_member=True, threshold=2),
 )
@@ -89,7 +92,7 @@ def test_action_for_another_deployment_is_rejected(change: dict[str, object]) ->
 
 
 @pytest.mark.parametrize(
-    "call", [EXAMPLES[8], governance_actions.CreateTask(terms=terms_with(gate=DEPLOYMENT.treasury))]
+    "call", [EXAMPLES[-2], governance_actions.CreateTask(terms=terms_with(gate=DEPLOYMENT.treasury))]
 )
 @pytest.mark.parametrize("treasury", [None, address(9)])
 def test_only_the_deployments_treasury_is_accepted(call: GovernanceCall, treasury: str | None) -> None:

@@ -79,7 +79,7 @@ def test_the_signed_hash_is_eip_712(name: str) -> None:
             [
                 keccak(text=domain_type),
                 keccak(text="Collegium"),
-                keccak(text="4"),
+                keccak(text="5"),
                 DOMAIN.chain_id,
                 DOMAIN.verifying_contract,
             ],

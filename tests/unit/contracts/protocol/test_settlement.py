@@ -63,7 +63,7 @@ def test_the_effect_is_the_median_nearest_to_zero(scores: list[int | None], effe
         ([1, -11], Standing.ACCEPTED, 0),
         ([0, -11], Standing.REFUSED, 0),
         ([0, BROKEN], Standing.REFUSED, 0),
-        ([0, None], Standing.UNDECIDED, 0),
+        ([0, None], Standing.ACCEPTED, 0),
         ([0, UNAVAILABLE], Standing.UNSCORED, 0),
         ([0, 0, -11, -11], Standing.ACCEPTED, 0),
         ([5, UNAVAILABLE], Standing.ACCEPTED, 0),
@@ -74,7 +74,7 @@ def test_the_effect_is_the_median_nearest_to_zero(scores: list[int | None], effe
         ([BROKEN, -11, 5], Standing.REFUSED, -11),
         ([BROKEN, BROKEN, UNAVAILABLE, UNAVAILABLE], Standing.UNSCORED, 0),
         ([-LIMIT, -LIMIT], Standing.REFUSED, -LIMIT),
-        ([BROKEN, None], Standing.UNDECIDED, 0),
+        ([BROKEN, None], Standing.REFUSED, 0),
         ([-10], Standing.ACCEPTED, 0),
         ([-11], Standing.REFUSED, 0),
         ([BROKEN], Standing.REFUSED, 0),
@@ -115,7 +115,7 @@ def test_a_withheld_reveal_forfeits_a_share_and_avoids_no_loss(score: int, units
 
 def test_a_tie_costs_no_points() -> None:
     reveals = {A: [0, -LIMIT, -LIMIT], B: [200, 0, 0], C: [200, 400, 0]}
-    assert settlement.compute_points(make_votes(reveals, (A, B, C))) == {A: 333_333, B: 333_333, C: 0}
+    assert settlement.compute_points(make_votes(reveals, (A, B, C))) == dict.fromkeys((A, B, C), 333_333)
 
 
 @pytest.mark.parametrize(

@@ -45,7 +45,7 @@ def to_typed_data(message: Any) -> SignableMessage:
     return encode_typed_data(
         domain_data={
             "name": "Collegium",
-            "version": "4",
+            "version": "5",
             "chainId": DOMAIN.chain_id,
             "verifyingContract": DOMAIN.verifying_contract,
         },

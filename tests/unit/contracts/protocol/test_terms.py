@@ -41,7 +41,7 @@ def test_description_shows_each_value_with_its_meaning() -> None:
     ):
         assert expected in text
     assert "collateral" not in text
-    assert "than 0 nats" in " ".join(terms_with(tolerance_micronats=0).describe())
+    assert "at most 0 nats" in " ".join(terms_with(tolerance_micronats=0).describe())
     money = terms_with(gate=DEPLOYMENT.treasury).describe("500 EURC")[-1]
     assert re.search(r"collateral\D*500 EURC", money)
     assert "1/12,000" in money

@@ -124,6 +124,8 @@ def test_defaults_are_frozen() -> None:
         "DifferentialPrivacy.label_noise_multiplier": None,
         "DifferentialPrivacy.max_records_per_patient": 8,
         "DifferentialPrivacy.vote_clip_nats": 1.0,
+        "DifferentialPrivacy.max_votes": 0,
+        "TaskSpec.probes": None,
         "Ia3.layers_to_transform": "all",
         "Ia3.target_modules": (),
         "Lora.freeze_a": False,

@@ -17,7 +17,7 @@ from tier_local.site.policy.defaults import write_policy
     [
         ("abc", {}, []),
         ("abc", {"rounds": 1, "voters": 3, "tolerance": 0.01, "policy": {"min_group_records": 9}}, []),
-        ("ab", {}, ["terms.min_seats"]),
+        ("ab", {}, []),
         ("abcd", {"voters": 3, "tolerance": 1}, ["terms.voters", "terms.tolerance"]),
         ("abc", {"policy": {"min_group_records": 1}}, ["policy.min_group_records"]),
         ("abc", {"policy": {"workflows": ["cyclic"]}}, ["policy.workflows"]),

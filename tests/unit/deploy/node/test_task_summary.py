@@ -29,7 +29,7 @@ ENDED = TaskView(TERMS.model_copy(update={"rounds": 12}), 1, 100, 5, 5, 5, 0, Fa
 def test_end_reason(
     changes: dict[str, Any], phase: Phase, reason: str | None, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    chain = Mock(read=Mock(return_value=0))
+    chain = Mock(read=lambda kind, *_: 0 if kind is int else ("node",))
     chain.task.return_value = replace(ENDED, **changes)
     chain.round.return_value = Mock(phase=phase, closed_unix_s=100)
     monkeypatch.setattr(node, "connect_chain", lambda _: chain)

@@ -63,7 +63,7 @@ def test_a_task_differs_from_its_template_only_in_name_purpose_and_schedule(temp
         ({"purpose": "x" * 301}, "purpose"),
         ({"purpose": "\x00"}, "purpose"),
         ({"requested_nodes": ["0x" + "11" * 20]}, "requested_nodes"),
-        ({"requested_nodes": NODES[1:]}, "requested_nodes"),
+        ({"requested_nodes": NODES[2:]}, "requested_nodes"),
         ({"terms": {"min_seats": 4}}, "requested_nodes"),
     ],
 )

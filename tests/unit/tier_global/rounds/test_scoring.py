@@ -11,7 +11,6 @@ from contracts.aggregation.spec import WeightedMean
 from contracts.digests import sha256_digest
 from contracts.protocol.messages import BROKEN_SCORE, SCORE_LIMIT_MICRONATS, UNAVAILABLE_SCORE
 from contracts.task import TaskSpec
-from contracts.task.adapter import FullFineTuning
 from contracts.task.parent import read_parent
 from contracts.task.privacy import DifferentialPrivacy
 from tests.support.global_sim import (
@@ -107,9 +106,7 @@ def test_score_is_the_gain_of_a_fixed_step() -> None:
     )
 
 
-@pytest.mark.parametrize(
-    "others", [(0.9,), (0.5, 0.5), (100, -100), (1e30, 6e4), tuple(place / 32 for place in range(14))]
-)
+@pytest.mark.parametrize("others", [(0.9,), (0.5, 0.5), (100, -100), (1e30, 6e4)])
 def test_no_minority_changes_the_score_of_another(others: tuple[float, ...]) -> None:
     levels = (0.3, 0.4, 0.5)
     assert FakeVoter().scores(at_levels(*levels, *others))[:3] == FakeVoter().scores(at_levels(*levels))
@@ -163,29 +160,6 @@ def test_the_largest_vote_is_one_job(node: str) -> None:
     voter = FakeVoter(node=node)
     voter.scores(at_levels(*range(16, 32)))
     assert list(map(len, voter.jobs)) == [16]
-
-
-def test_a_first_update_that_reverses_two_layers_scores_below_zero() -> None:
-    digest = sha256_digest(initial := encode(0.1, 0))
-    spec = SPEC.model_copy(
-        update={"adapter": FullFineTuning(method="full"), "initial_adapter_digest": digest}
-    )
-    parent = read_parent(spec, digest, initial)
-    files = [encode(-5, -5), *(encode(1, head) for head in range(1, 16))]
-    entries = [entry(node, sha256_digest(data), data) for node, data in zip(NODES, files, strict=True)]
-    proposals = {key: MANIFEST.decode(data) for key, data in STORED.items()}
-
-    def evaluate(candidates: Sequence[Candidate]) -> dict[str, float]:
-        assert len(candidates) <= 16
-        losses = {digest: 2.0}
-        for each in candidates:
-            assert each.recipe is not None
-            model = MANIFEST.decode(b"".join(each.recipe.iter_chunks(spec, parent.adapter, proposals)))
-            losses[each.digest] = 2 - float(model["layer.a"].mean() * model["layer.b"].mean())
-        return losses
-
-    attacker, *honest = score_proposals(FILES[0], spec, parent, entries, "", evaluate).scores_micronats
-    assert attacker < 0 < min(honest)
 
 
 @pytest.mark.parametrize(

@@ -302,7 +302,7 @@ def test_an_evaluation_takes_no_steps(hospital: Hospital) -> None:
     evaluate(hospital)
 
 
-@pytest.mark.parametrize(("work", "limit"), [(train, 4), (evaluate, 20)])
+@pytest.mark.parametrize(("work", "limit"), [(train, 4), (evaluate, 8)])
 def test_a_server_that_repeats_a_round_is_stopped_by_the_log(
     hospital: Hospital, work: Any, limit: int
 ) -> None:

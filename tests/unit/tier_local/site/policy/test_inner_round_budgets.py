@@ -95,7 +95,7 @@ def test_review_judges_the_shortest_possible_update(
     ("limits", "days"),
     [
         ({}, "1"),
-        ({"max_replies_per_day": 500}, "7"),
+        ({"max_replies_per_day": 500}, "5"),
         ({"max_replies_per_day": 500, "work": NO_WORK_LIMITS | {"max_steps_per_day": 10_000}}, "20"),
     ],
 )

@@ -12,7 +12,7 @@ CREATE TABLE alembic_version (
 	version_num VARCHAR(32) NOT NULL, 
 	CONSTRAINT alembic_version_pkc PRIMARY KEY (version_num)
 );
-INSERT INTO "alembic_version" VALUES('0115');
+INSERT INTO "alembic_version" VALUES('0117');
 CREATE TABLE alerts (
 	subject TEXT NOT NULL, 
 	message TEXT NOT NULL, 
@@ -32,9 +32,9 @@ CREATE TABLE api_tokens (
 	issuers JSON NOT NULL, 
 	UNIQUE (secret_hash)
 );
-INSERT INTO "api_tokens" VALUES(1799027844,'the hub',NULL,1,'2f2d2409602bd6c97c0852121b0094ef438c83e551c040d91a455fdd1320563c','first admin','admin',NULL,NULL,1806803844,'[]');
-INSERT INTO "api_tokens" VALUES(1799027844,'the hub',NULL,2,'eaadf533cf2b0adccc9875fe9cdeb297536e1f0bbf4a97d8c3c5cbec68f7cef6','first auditor','auditor',NULL,NULL,1806803844,'[]');
-INSERT INTO "api_tokens" VALUES(1799027844,'the hub',NULL,3,'92847d4900261980ea34d6c422015f1eaf127842fac03e8602cf222b3b133955','coordinator','coordinator',NULL,NULL,1806803844,'[]');
+INSERT INTO "api_tokens" VALUES(1799074825,'the hub',NULL,1,'9d4d3ddd2fb9e3000c8935891b066596d3215023d9a233f2c6e27e8e6a412721','first admin','admin',NULL,NULL,1806850825,'[]');
+INSERT INTO "api_tokens" VALUES(1799074825,'the hub',NULL,2,'c940283b74d32be7a359354062027c8ac23a3b83246231578e4c13e4663ec320','first auditor','auditor',NULL,NULL,1806850825,'[]');
+INSERT INTO "api_tokens" VALUES(1799074825,'the hub',NULL,3,'d55db03ab820f9de903919eac5b63a0b8a2a6e997149367d461ae144b42b7116','coordinator','coordinator',NULL,NULL,1806850825,'[]');
 CREATE TABLE audit_check (
 	begun_unix_s BIGINT NOT NULL, 
 	checked_rows BIGINT NOT NULL, 
@@ -72,11 +72,11 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1799027843,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'d6e8fbc9a8b54c6c9c5f5f39027a4426',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0x1474db235135f2f8ddfc1ac9acd5cf82ab027e148fed4d10de0823fbbda0fbc5');
-INSERT INTO "audit_log" VALUES(2,1799027844,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'756a5e792b084b7a8f585477eef8ef71',NULL,'0x1474db235135f2f8ddfc1ac9acd5cf82ab027e148fed4d10de0823fbbda0fbc5','0xebbe30a7fd691641863a9a26f3b1561a966a40cb3e324884d0c45b4d6122891c');
-INSERT INTO "audit_log" VALUES(3,1799027844,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'ab26d5991e144cef970eab5d95135289',NULL,'0xebbe30a7fd691641863a9a26f3b1561a966a40cb3e324884d0c45b4d6122891c','0xf67d3ba48cf45270bc389f13b3147f0528334eaaf260bf1f013185e5b54835d9');
-INSERT INTO "audit_log" VALUES(4,1799027844,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'b6fe87c6864a4429b1ea771ef99dc64f',NULL,'0xf67d3ba48cf45270bc389f13b3147f0528334eaaf260bf1f013185e5b54835d9','0xf2744d9e4f599b12457d83c7225467476b80b17127d4d506ec530b5e1a992971');
-INSERT INTO "audit_log" VALUES(5,1799027845,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'d8433e29decb499f8807ab476d687095',NULL,'0xf2744d9e4f599b12457d83c7225467476b80b17127d4d506ec530b5e1a992971','0x0811ea4d8c495adc161c8507c685fd05fe5a7ef6e4bb3c6d6191500bacbe8175');
+INSERT INTO "audit_log" VALUES(1,1799074825,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'91f314b0d41d4bf1b52c3a71df63bac7',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0xc0dd6cef1f23afe802c37d6587ab53d642c1e44f80fa4f5df4c715214454dfcd');
+INSERT INTO "audit_log" VALUES(2,1799074825,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'7cc355a5963942a5aadee3470a35832d',NULL,'0xc0dd6cef1f23afe802c37d6587ab53d642c1e44f80fa4f5df4c715214454dfcd','0x36674657b4b9aa37868e3aa161de93e6a43d48491dfe371b1b3d51d9ec10be12');
+INSERT INTO "audit_log" VALUES(3,1799074825,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'d075986e7cd64f07aeeb6b352de06080',NULL,'0x36674657b4b9aa37868e3aa161de93e6a43d48491dfe371b1b3d51d9ec10be12','0x44fe8653e66d37fb0d33014a628e32d611fb6ecf4af25d8634ddf10df4a133c2');
+INSERT INTO "audit_log" VALUES(4,1799074825,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'4dc9fe1894274f9cadd9dc052036aec4',NULL,'0x44fe8653e66d37fb0d33014a628e32d611fb6ecf4af25d8634ddf10df4a133c2','0xaa53f4fe320eb0c7d31b3625d3bd74f25cc89d40b526cc60a5e3a8c01ec7411b');
+INSERT INTO "audit_log" VALUES(5,1799074826,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'2d04af06d9994243886f8a24eec472f2',NULL,'0xaa53f4fe320eb0c7d31b3625d3bd74f25cc89d40b526cc60a5e3a8c01ec7411b','0x2b0b7e1d1af73c497d8242bd21f871e4b343c414052d4d5d7d679245009ba39f');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -90,14 +90,14 @@ CREATE TABLE chain_blocks (
 	hash VARCHAR(66) NOT NULL, 
 	PRIMARY KEY (number)
 );
-INSERT INTO "chain_blocks" VALUES(1,'0x4997d17684d94c7a03428dca3c57fed2ffd52973c7ad2febd1d5e793d1825300');
-INSERT INTO "chain_blocks" VALUES(2,'0xe38f264b1401c9b4fe0046623440eacd03a35c87a003bac724f92af0e44ddf75');
-INSERT INTO "chain_blocks" VALUES(3,'0xad1f060b1b9b7e34b99417848ee967c27ae66a835ff2cf57875c19efc48ca2e7');
-INSERT INTO "chain_blocks" VALUES(4,'0x4313e56ea8e2d56b53044a104e1bcb5f5431a99b95bf5dec612a1f3cc276e5b7');
-INSERT INTO "chain_blocks" VALUES(5,'0xa9fabb70e3173d43ec7bbec87f0c3c7c446d1a4d73a8cb1e9e527eea6cbc191a');
-INSERT INTO "chain_blocks" VALUES(6,'0xd070b002b090a8a30a743f7395df0ec23f27798aeb83245843cb4b3c2003b26d');
-INSERT INTO "chain_blocks" VALUES(7,'0x6b3eab089db59e4b270dfd7f4c8aa94a2f12dadb88fc9cda42f9e4629021b32d');
-INSERT INTO "chain_blocks" VALUES(8,'0x71f2ae32dac04012c79d3e2dbf697e65911463e935e511ef46fcdbef8a080478');
+INSERT INTO "chain_blocks" VALUES(1,'0xecdda3e1f573cfa938a69d71430f3824d093d3359e035c2086401e7f076feee9');
+INSERT INTO "chain_blocks" VALUES(2,'0x7ac81f326c21931b0519a73fa9eea839b656d2828557ccf907841508a2c71b58');
+INSERT INTO "chain_blocks" VALUES(3,'0x2715149a339944d9ce8843f26ff1d3f99d914974bc03eba06dc9b3edec72c50c');
+INSERT INTO "chain_blocks" VALUES(4,'0x5c2eda7f571778ed64f550c8b13925c4edd5bbd379ff7b1eab5845752ec0ab05');
+INSERT INTO "chain_blocks" VALUES(5,'0x91fca0ced20a819e815efea2f29839e37eef3e9e0bb295193b61b8f849e6aecd');
+INSERT INTO "chain_blocks" VALUES(6,'0x1d20760b493cb69198f78d88d6ac9697726c0d4a2a3b6d01a34adb1cb9ba6734');
+INSERT INTO "chain_blocks" VALUES(7,'0x03afefdbc8f7bb27c01c852fbec0ff2d9b239512d0ae5d7a9c4ff5cc6c0827d1');
+INSERT INTO "chain_blocks" VALUES(8,'0x04e24fe3edb090fe654d53241b42e38c99a4694a5e6f71ba7f255844a5e2f270');
 CREATE TABLE chain_cursor (
 	id BIGINT NOT NULL, 
 	number BIGINT NOT NULL, 
@@ -107,7 +107,7 @@ CREATE TABLE chain_cursor (
 	final_number BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-INSERT INTO "chain_cursor" VALUES(1,8,'0x71f2ae32dac04012c79d3e2dbf697e65911463e935e511ef46fcdbef8a080478','0x6b3eab089db59e4b270dfd7f4c8aa94a2f12dadb88fc9cda42f9e4629021b32d',1799027845,8);
+INSERT INTO "chain_cursor" VALUES(1,8,'0x04e24fe3edb090fe654d53241b42e38c99a4694a5e6f71ba7f255844a5e2f270','0x03afefdbc8f7bb27c01c852fbec0ff2d9b239512d0ae5d7a9c4ff5cc6c0827d1',1799074826,8);
 CREATE TABLE chain_documents (
 	kind VARCHAR(20) NOT NULL, 
 	"key" VARCHAR(100) NOT NULL, 
@@ -116,8 +116,8 @@ CREATE TABLE chain_documents (
 	body TEXT NOT NULL, 
 	PRIMARY KEY (kind, "key", block)
 );
-INSERT INTO "chain_documents" VALUES('council','',1,2,'{"changed_block":1,"members":["0x43cdbEb2d20f4F673A77D50D9389C03De5E87f52","0x77b07fa3dC059d2a916446126E4a419F492f8385","0xdec851BcDc344f1167BE583FcCD7AE2F0005b786"],"threshold":2,"helper":null}');
-INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x43cdbEb2d20f4F673A77D50D9389C03De5E87f52","0x77b07fa3dC059d2a916446126E4a419F492f8385","0xdec851BcDc344f1167BE583FcCD7AE2F0005b786"],"threshold":2,"helper":"0x89A311bf5E1aDc7a7D8Fb90490CA97Cd1dF9Bb28"}');
+INSERT INTO "chain_documents" VALUES('council','',1,2,'{"changed_block":1,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":null,"pay_weights_percent":{}}');
+INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":"0xDb65b6E914E3C4dD687349DB93ad8399Fa0b3aCd","pay_weights_percent":{}}');
 CREATE TABLE chain_labels (
 	label VARCHAR(20) NOT NULL, 
 	value VARCHAR(100) NOT NULL, 
@@ -190,8 +190,8 @@ CREATE TABLE event_stream (
 	node VARCHAR(42), 
 	facts JSON NOT NULL
 );
-INSERT INTO "event_stream" VALUES(1,1799027845,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
-INSERT INTO "event_stream" VALUES(2,1799027845,'council.helper_named',NULL,NULL,NULL,'{"helper": "0x89A311bf5E1aDc7a7D8Fb90490CA97Cd1dF9Bb28"}');
+INSERT INTO "event_stream" VALUES(1,1799074826,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
+INSERT INTO "event_stream" VALUES(2,1799074826,'council.helper_named',NULL,NULL,NULL,'{"helper": "0xDb65b6E914E3C4dD687349DB93ad8399Fa0b3aCd"}');
 CREATE TABLE flower_runs (
 	id INTEGER NOT NULL, 
 	task BIGINT NOT NULL, 
@@ -291,6 +291,7 @@ CREATE TABLE round_aggregates (
 	inputs_digest VARCHAR(66) NOT NULL, 
 	digest VARCHAR(66) NOT NULL, 
 	is_announced BOOLEAN NOT NULL, 
+	probe_metric JSON, 
 	PRIMARY KEY ("key")
 );
 CREATE TABLE rpc_endpoint_health (
@@ -343,6 +344,7 @@ CREATE TABLE spec_metadata (
 	source_digest VARCHAR(66), 
 	task_template JSON, 
 	plugin_digest VARCHAR(66), 
+	probes_digest VARCHAR(66), 
 	PRIMARY KEY (spec_digest)
 );
 CREATE TABLE task_reports (
@@ -352,6 +354,10 @@ CREATE TABLE task_reports (
 	decided_unix_s BIGINT NOT NULL, 
 	report JSON NOT NULL, 
 	PRIMARY KEY (spec_digest, task, node)
+);
+CREATE TABLE task_starts (
+	task BIGINT NOT NULL, 
+	PRIMARY KEY (task)
 );
 CREATE TABLE task_waits (
 	task BIGINT NOT NULL, 
@@ -420,6 +426,12 @@ CREATE TABLE withdrawals (
 	remedied_unix_s BIGINT, 
 	PRIMARY KEY (id)
 );
+CREATE TABLE work_evidence (
+	task BIGINT NOT NULL, 
+	agreements JSON NOT NULL, 
+	summary JSON NOT NULL, 
+	PRIMARY KEY (task)
+);
 CREATE TABLE worker_lease (
 	id BIGINT NOT NULL, 
 	holder VARCHAR(100) NOT NULL, 
@@ -428,31 +440,31 @@ CREATE TABLE worker_lease (
 	PRIMARY KEY (id)
 );
 CREATE INDEX ix_audit_log_principal ON audit_log (principal);
-CREATE INDEX ix_audit_log_node ON audit_log (node);
-CREATE INDEX ix_audit_log_task ON audit_log (task);
 CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
+CREATE INDEX ix_audit_log_task ON audit_log (task);
+CREATE INDEX ix_audit_log_node ON audit_log (node);
 CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
 CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
 CREATE INDEX ix_grants_token ON grants (token);
+CREATE UNIQUE INDEX ix_chain_documents_current ON chain_documents (kind, "key") WHERE replaced_block IS NULL;
 CREATE INDEX ix_chain_documents_replaced ON chain_documents (replaced_block) WHERE replaced_block IS NOT NULL;
 CREATE INDEX ix_chain_documents_block ON chain_documents (block);
-CREATE UNIQUE INDEX ix_chain_documents_current ON chain_documents (kind, "key") WHERE replaced_block IS NULL;
 CREATE INDEX ix_chain_labels_block ON chain_labels (block);
 CREATE INDEX ix_chain_labels_key ON chain_labels (label, "key");
+CREATE INDEX ix_outbox_round ON outbox (task, round);
 CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
 CREATE INDEX ix_outbox_block_number ON outbox (block_number);
-CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
 CREATE INDEX ix_outbox_status ON outbox (status);
-CREATE INDEX ix_outbox_round ON outbox (task, round);
+CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
 CREATE INDEX ix_transactions_slot ON transactions (sender, nonce);
 CREATE INDEX ix_event_stream_round ON event_stream (task, round);
 CREATE INDEX ix_enrolments_node ON enrolments (node);
 CREATE INDEX ix_withdrawals_node ON withdrawals (node);
-CREATE INDEX ix_idempotency_keys_claimed_unix_s ON idempotency_keys (claimed_unix_s);
 CREATE INDEX ix_idempotency_keys_account ON idempotency_keys (account);
+CREATE INDEX ix_idempotency_keys_claimed_unix_s ON idempotency_keys (claimed_unix_s);
 CREATE INDEX ix_flower_runs_round ON flower_runs (task, round);
-CREATE INDEX ix_sessions_user ON sessions (user);
 CREATE INDEX ix_sessions_token ON sessions (token);
+CREATE INDEX ix_sessions_user ON sessions (user);
 CREATE INDEX ix_passkeys_user ON passkeys (user);
 DELETE FROM "sqlite_sequence";
 INSERT INTO "sqlite_sequence" VALUES('api_tokens',3);
