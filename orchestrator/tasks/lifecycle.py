@@ -187,7 +187,7 @@ def list_undecided(
     Pass the task's `load_parts` as `parts` if they are at hand.
     """
     is_over = task.rounds_requested or now_unix_s >= task.created_unix_s + task.terms.enrolment_s
-    if is_over or unit.get(TaskStart, task.task):
+    if is_over or unit.get(TaskStart, task.task) is not None:
         return []
     groups = {each.node: each.group for each in unit[ProjectionRepository].nodes()}
     signed = {groups[node] for node in task.approved}

@@ -29,7 +29,7 @@ class _Result:
 
 
 def run() -> Iterator[Row]:
-    """Yield the rows of the stroke trial, without and with a poisoner, and then those of eICU."""
+    """Yield the rows of the stroke trial, and then those of eICU."""
     if not has_data("privacy.tables"):
         return
     stroke = read_stroke_trial()
@@ -37,16 +37,6 @@ def run() -> Iterator[Row]:
     yield Row.at_least("privacy.stroke_auroc_eps8", auroc[0], "AUC", 0.78, auroc[1])
     yield Row.at_most("privacy.stroke_risk_error_eps8", error[0], "", 0.2, error[1])
     yield Row.without_target("privacy.stroke_honest_refused_eps8", refused[0], "", refused[1])
-
-    poisoner = min(row["network"] for row in stroke.training)
-    results = [_play(stroke, seed, poisoner) for seed in SEEDS]
-    accepted = [each.proposals[poisoner] == "accepted" for result in results for each in result.rounds]
-    how = (
-        f"{sum(accepted)} of {len(accepted)} reversed updates, five times as long, from one of four networks"
-    )
-    yield Row.without_target("privacy.stroke_poison_accepted_eps8", fmean(accepted), "", how)
-    auroc, error, _ = _summarize(results)
-    yield Row.without_target("privacy.stroke_poisoned_auroc_eps8", auroc[0], "AUC", f"{auroc[1]}; {error[1]}")
 
     if not TINY:
         eicu = read_eicu()
@@ -57,11 +47,9 @@ def run() -> Iterator[Row]:
         yield Row.without_target("privacy.eicu_honest_refused_eps8", refused[0], "", refused[1])
 
 
-def _play(study: Study, seed: int, poisoner: str | None = None) -> _Result:
+def _play(study: Study, seed: int) -> _Result:
     with tempfile.TemporaryDirectory() as folder:
-        trained = study.simulate(
-            seed, Path(folder, "run"), private=True, malicious=[poisoner] if poisoner else ()
-        )
+        trained = study.simulate(seed, Path(folder, "run"), private=True)
         risks = [each["probability_yes"] for each in trained.predict(study.test)]
     died = [int(row["died"] == "yes") for row in study.test]
     auroc = float(roc_auc_score(died, risks))
