@@ -13,16 +13,20 @@ import pytest
 import torch
 from fastapi.testclient import TestClient
 
+import collegium
 from collegium.common.system.processes import ProcessTree
 from deploy.consortium.deployed.ports import reserve_port
 from deploy.consortium.deployed.services import BIN
 from deploy.hub.ports import is_port_in_use
 from examples.common.payments import generate_payment
+from tests.integration.tier_local.privacy.test_precision import TABLE
+from tests.integration.tier_local.privacy.test_probes import PATIENTS, PUBLIC
 from tests.support.kind_data import make_table
 from tests.support.paths import REPOSITORY
 from tests.support.plugins import lock_wheel, make_wheel
 from tests.support.simulated_network import SimulatedNetwork
 from tests.support.waiting import until
+from tier_local.common.errors import InvalidInputError
 from tier_local.extras.flock.parameters import _convert
 from tier_local.extras.flock.participant import Participant
 from tier_local.extras.flock.server import TOKEN_FILE, create_app
@@ -142,6 +146,22 @@ def test_training_needs_consent_and_happens_once_across_restarts(
     assert "flock" in sent.recipient
     assert connect(network).post("/call", json={"method": "train", **first}).json() != first
     assert json.loads((tmp_path / "flock" / "round.json").read_text())["number"] == 2
+
+
+def test_a_private_task_needs_probes_and_is_scored_on_them(tmp_path: Path) -> None:
+    network = SimulatedNetwork(tmp_path, [make_table(40)])
+
+    def join(name: str, **options: Any) -> Participant:
+        task = collegium.draft(PATIENTS, kind=TABLE, site_column="hospital", **options)
+        network.spec = task.build(tmp_path / name).spec
+        network.permit(destinations=["flock"])
+        files = tmp_path / name / "task.json", network.file, tmp_path / name / "adapter.safetensors"
+        return Participant(*files, tmp_path / "flock", 1, 600)
+
+    with pytest.raises(InvalidInputError, match="--probes"):
+        join("blind")
+    assert join("probed", probes=PUBLIC).evaluate(b"") > 0
+    assert network.list_egress("hospital-1", "probe_losses")
 
 
 def test_hostile_input_is_refused(tmp_path: Path) -> None:
