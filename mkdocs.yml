@@ -93,6 +93,7 @@ nav:
           - how-to/simulate.md
           - how-to/risks.md
           - how-to/survival.md
+          - how-to/extraction.md
           - how-to/study-report.md
           - how-to/continue.md
           - how-to/serve.md

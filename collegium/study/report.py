@@ -39,8 +39,11 @@ _METRICS = {
     "mae": "MAE",
     "mean_risk": "Mean predicted risk",
     "oe_ratio": "Observed ÷ expected",
+    "precision": "Precision",
     "prevalence": "Prevalence",
+    "recall": "Recall",
     "rmse": "RMSE",
+    "valid_json": "Valid JSON",
 }
 
 

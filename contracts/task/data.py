@@ -31,10 +31,21 @@ StratumWeights = Literal["equal", "examples"]
 LabelShares = dict[ShortName, Annotated[float, Field(ge=1e-9, le=1)]]
 ColumnType = Literal["integer", "number", "boolean", "list"]
 TrainerRole = Literal[
-    "messages", "prompt", "completion", "context", "options", "input", "history", "system", "labels", "note"
+    "messages",
+    "prompt",
+    "completion",
+    "context",
+    "options",
+    "input",
+    "history",
+    "system",
+    "labels",
+    "note",
+    "reasoning",
 ]
 
 LANGUAGE_KINDS = ("chat", "choices", "text")
+EXTRACTION_METRICS = ("f1", "valid_json", "precision", "recall", "exact_match")
 TEST_SHARES = (0.1, 0.2, 0.3, 0.4, 0.5)
 """Whole tenths, so that the test parts of two tasks cannot differ by a chosen few patients."""
 
@@ -144,6 +155,8 @@ class ChatData(_LanguageData):
     reasoning: bool = False
     multi_label: bool = False
     """Whether a completion is a set of labels, separated by semicolons. Evaluation then reports F1."""
+    json_schema: dict[str, JsonValue] | None = Field(None, exclude_if=lambda schema: schema is None)
+    """The JSON Schema of each record's last completion. Evaluation then compares values instead of text."""
     labels: ClassVar[None] = None
 
     @property
@@ -158,7 +171,21 @@ class ChatData(_LanguageData):
     def describe(self) -> list[tuple[str, str]]:
         """Say which parts of a conversation the model learns."""
         reasoning = ", and the reasoning before them" if self.reasoning else ""
-        return [("Learns", f"to write the responses in your records{reasoning}"), *self._describe_records()]
+        return [
+            ("Learns", f"to write the responses in your records{reasoning}"),
+            *([] if self.json_schema is None else [("JSON Schema", quote(json.dumps(self.json_schema)))]),
+            *self._describe_records(),
+        ]
+
+    @model_validator(mode="after")
+    def _check_json_schema(self) -> Self:
+        if self.json_schema is not None and self.multi_label:
+            raise ValueError(
+                "a completion is either JSON or a set of labels: remove json_schema or multi_label"
+            )
+        # Raises `ValueError` for numbers that have no canonical form, and so no digest.
+        rfc8785.dumps(self.json_schema)
+        return self
 
 
 class TextData(_LanguageData):
@@ -402,6 +429,8 @@ def list_metrics(data: Data) -> tuple[str, ...]:
     """Return the sums that a validation reports, the main one first. A plugin's kind may add its own."""
     if data.labels:
         return ("auroc",) if predicts_risk(data) else ("accuracy", "loss_nats")
+    if get_json_schema(data) is not None:
+        return (*EXTRACTION_METRICS, "loss_nats")
     label_sets = ("f1",) if isinstance(data, ChatData) and data.multi_label else ()
     return (*label_sets, *data.tags.metrics, "loss_nats")
 
@@ -413,6 +442,11 @@ def get_label_shares(data: Data) -> tuple[float, ...] | None:
     shares = [weights[label] if isinstance(weights, dict) else 1.0 for label in data.labels]
     total = sum(shares)
     return tuple(each / total for each in shares)
+
+
+def get_json_schema(data: Data) -> dict[str, JsonValue] | None:
+    """Return the schema of a task's completions, or None if they are not JSON."""
+    return data.json_schema if isinstance(data, ChatData) else None
 
 
 def uses_reasoning(data: Data) -> bool:

@@ -11,7 +11,7 @@ from contracts.api.base import ResponseModel
 from contracts.api.statistics import DatasetStatistics, Exclusion
 from contracts.digests import Digest
 from contracts.sanitize import sanitize_line
-from contracts.task.data import Data
+from contracts.task.data import EXTRACTION_METRICS, Data
 from contracts.validation.estimates import Z_95, Estimate
 from contracts.validation.precision import find_imprecise_metrics
 from contracts.validation.risks import RiskCurves, RiskTable
@@ -26,8 +26,8 @@ from contracts.validation.statistics import (
 VALIDATION_FILE = "validation.json"
 """Holds a `Validation` in the folder of a run, or of a download from a hub."""
 
-_LIMITS = {"c_index": 1, "accuracy": 1, "f1": 1, "exact_match": 1, "chrf": 100}
-_RANKS = {"c_index": -3, "accuracy": -3, "f1": -3, "mse": -2, "chrf": -1, "loss_nats": 1}
+_LIMITS = {"c_index": 1, "accuracy": 1, "chrf": 100} | dict.fromkeys(EXTRACTION_METRICS, 1)
+_RANKS = {"c_index": -3, "accuracy": -3, "f1": -3, "mse": -2, "valid_json": -2, "chrf": -1, "loss_nats": 1}
 """Sorts the metrics by importance. Others have the rank 0."""
 _MAX_PRINTED_METRICS = 5
 

@@ -56,8 +56,7 @@ def parse_text(field: str, value: Any) -> str:
         # Integer columns with missing values are stored as floats.
         return str(int(value)) if value == int(value) else str(value)
     if isinstance(value, list):
-        # Drop duplicates, such as the same completion from several annotators.
-        return "\n".join(dict.fromkeys(parse_text(field, part) for part in value))
+        return "\n".join(parse_text(field, part) for part in value)
     raise InvalidRecordError(field, "neither text nor a number")
 
 

@@ -6,6 +6,7 @@ Code outside this package uses only this interface, and never tests which kind i
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -220,12 +221,35 @@ class Inspection:
         tokens: Its length before truncation, if the task has `max_tokens`.
         is_skipped: Whether it is too long, and can be neither truncated nor split.
         is_split: Whether it is too long, and the model sees it in windows.
+        control_token: A control token of the base model that its text contains.
     """
 
     bins: Mapping[str, int] = field(default_factory=dict)
     tokens: int | None = None
     is_skipped: bool = False
     is_split: bool = False
+    control_token: str | None = None
+
+
+def review_control_tokens(found: Sequence[str | None]) -> list[str]:
+    """Return a warning if some records contain a control token, given `Inspection.control_token` of each.
+
+    Raises:
+        InvalidInputError: Most do, so that the model would be trained on other tokens than it is served with.
+    """
+    if not (tokens := Counter(filter(None, found))):
+        return []
+    problem = (
+        f"{tokens.total()} of {len(found)} records contain a control token of the base model, such as "
+        f"{tokens.most_common(1)[0][0]!r}. Training reads it as letters, so that no text can forge a turn, "
+        "but the stock tokenizer reads one token"
+    )
+    if 2 * tokens.total() > len(found):
+        raise InvalidInputError(
+            f"{problem}. If the texts already hold the chat template, give their messages instead. If it is "
+            "a placeholder, add it to the tokenizer as an ordinary token"
+        )
+    return [problem]
 
 
 class TaskKind(ModelLoader[ExampleT], RecordEncoder[ExampleT]):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -56,10 +57,27 @@ def _load_processor_template(tokenizer: PreTrainedTokenizerFast, file: Path) -> 
 
 
 def get_control_tokens(tokenizer: PreTrainedTokenizerFast) -> list[str]:
-    """Return the added tokens that are markup rather than text, longest first.
+    """Return the added tokens that the tokenizer marks as special or the template writes, longest first.
 
-    Ordinary words that were added to the vocabulary, such as medical terms, are not included.
+    Other added tokens, such as medical terms or the placeholder `[NAME]`, are text.
     """
-    added = tokenizer.added_tokens_decoder.values()
-    names = (str(token) for token in added if token.special or not str(token).strip()[:1].isalnum())
+    markup = _collect_markup(tokenizer)
+    added = ((str(token), token.special) for token in tokenizer.added_tokens_decoder.values())
+    names = (
+        name
+        for name, is_special in added
+        # A template also contains ordinary words, such as "user".
+        if is_special or (name.strip() in markup and not name.strip()[:1].isalnum())
+    )
     return sorted((name for name in names if len(name.strip()) > 1), key=len, reverse=True)
+
+
+def _collect_markup(tokenizer: PreTrainedTokenizerFast) -> str:
+    """Return the chat template's source, and what it writes for each role, which it may put together."""
+    texts = [str(tokenizer.chat_template), *tokenizer.all_special_tokens]
+    for roles in (("user", "assistant"), ("system", "user"), ("user", "assistant", "tool")):
+        turns = [{"role": role, "content": _PROBE} for role in roles]
+        # Templates are third-party code, and raise anything for a role that they lack.
+        with suppress(Exception):
+            texts.append(tokenizer.apply_chat_template(turns, tokenize=False, add_generation_prompt=True))
+    return _PROBE.join(texts)

@@ -42,7 +42,7 @@ from tier_local.learning.data.rejected import RejectedCounts
 from tier_local.learning.data.row_files import RowFile
 from tier_local.learning.data.split import Split, split_independently, split_patients, split_records
 from tier_local.learning.data.tables import DataSource, PooledTable, open_tables
-from tier_local.learning.kinds.base import AnyKind
+from tier_local.learning.kinds.base import AnyKind, review_control_tokens
 from tier_local.learning.tasks.check_report import format_check_report
 
 _MAX_LOCATIONS = 5
@@ -84,7 +84,7 @@ class CheckResult:
         truncated: Number of usable records that will be truncated.
         windowed: Number of usable records that will be split into windows.
         features: For each feature, the number of usable records in each of its bins.
-        warnings: The disagreements with the data dictionary that are too small to refuse the data.
+        warnings: Faults that are too rare to refuse the data, such as disagreements with the dictionary.
     """
 
     data: Data
@@ -215,7 +215,7 @@ def check_data(
     rows = (
         (file, layout, row) for file, layout in result.layouts.items() for row in check.read(file, layout)
     )
-    unusable = defaultdict[RowFile, dict[int, str]](dict)
+    unusable, control_tokens = defaultdict[RowFile, dict[int, str]](dict), []
     for done, (file, layout, row) in enumerate(rows, 1):
         if done % _PROGRESS_RECORDS == 0:
             progress(done)
@@ -234,6 +234,7 @@ def check_data(
             unusable[file][row.number] = sha256(ascii(row.fields).encode()).hexdigest()
             continue
         result.lines.append(line)
+        control_tokens.append(found.control_token)
         result.strata.append(record.stratum)
         if patient is not None:
             result.patients.append(patient)
@@ -243,6 +244,7 @@ def check_data(
             result.features.setdefault(feature, dict.fromkeys(bins[feature], 0))[bins[feature][index]] += 1
     contradictions, result.warnings = check.review()
     on_contradictions(contradictions)
+    result.warnings += review_control_tokens(control_tokens)
     if not result.lines:
         raise InvalidInputError(f"no record is usable\n{result}")
     result.excluded = _count_by_site(result, unusable)

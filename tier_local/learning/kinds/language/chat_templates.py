@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from typing import TYPE_CHECKING
 
@@ -15,12 +16,15 @@ _REASONING_HINTS = ("<think>", "</think>", "reasoning_content", "message.thinkin
 _PLACEHOLDER = "\ufdd1"
 
 
-def get_chat_template(tokenizer: PreTrainedTokenizerFast, *, reasoning: bool = False) -> str:
+def get_chat_template(
+    tokenizer: PreTrainedTokenizerFast, *, reasoning: bool = False, is_classifier: bool = False
+) -> str:
     """Return the tokenizer's chat template, as both training and an exported model use it.
 
     Args:
         tokenizer: The base model's tokenizer.
         reasoning: Whether the model reasons before it responds. If not, its thinking mode is switched off.
+        is_classifier: Whether the model responds only with a label, and so needs all that precedes one.
 
     Raises:
         InvalidInputError: The tokenizer has no chat template, or several and no default.
@@ -33,7 +37,7 @@ def get_chat_template(tokenizer: PreTrainedTokenizerFast, *, reasoning: bool = F
         raise InvalidInputError("the base model has several chat templates and no default") from error
     if "enable_thinking" in template:
         template = f"{{% set enable_thinking = {str(reasoning).lower()} %}}{template}"
-    return template if reasoning else _without_prefill(tokenizer, template)
+    return template if reasoning else _align_generation_prompt(tokenizer, template, may_extend=is_classifier)
 
 
 def has_reasoning_markup(template: str) -> bool:
@@ -52,17 +56,26 @@ def split_reasoning(content: str) -> tuple[str, str]:
     return (found[1].strip(), found[2].strip()) if found else ("", content)
 
 
-def _without_prefill(tokenizer: PreTrainedTokenizerFast, template: str) -> str:
-    """Drop the end of the generation prompt that completed turns lack, such as DeepSeek-R1's `<think>`."""
+def _align_generation_prompt(tokenizer: PreTrainedTokenizerFast, template: str, *, may_extend: bool) -> str:
+    """Make the generation prompt end where the response of a completed turn begins.
+
+    That drops DeepSeek-R1's `<think>`. With `may_extend`, it adds gpt-oss's channel header.
+    """
     turns = [{"role": "user", "content": "x"}, {"role": "assistant", "content": _PLACEHOLDER}]
     options = {"chat_template": template, "tokenize": False}
     try:
         prompt = tokenizer.apply_chat_template(turns[:1], add_generation_prompt=True, **options)
-        header = tokenizer.apply_chat_template(turns, **options).partition(_PLACEHOLDER)[0]
+        header, has_response, _ = tokenizer.apply_chat_template(turns, **options).partition(_PLACEHOLDER)
     except Exception:  # Templates can raise anything. The encoder reports it when it renders a record.
         return template
-    if prompt == header or not prompt.startswith(header):
+    # A final space belongs to the label's first token.
+    missing = header.removeprefix(prompt).rstrip(" ") if header.startswith(prompt) else ""
+    if prompt != header and prompt.startswith(header):
+        aligned = f"text[:{len(header) - len(prompt)}]"
+    elif may_extend and missing and has_response:
+        aligned = f"text + {json.dumps(missing, ensure_ascii=False)}"
+    else:
         return template
     # Jinja drops a final newline only at the end of the whole template.
-    body, end = template.removesuffix("\n"), len(header) - len(prompt)
-    return f"{{% set text %}}{body}{{% endset %}}{{{{ text[:{end}] if add_generation_prompt else text }}}}"
+    body = template.removesuffix("\n")
+    return f"{{% set text %}}{body}{{% endset %}}{{{{ {aligned} if add_generation_prompt else text }}}}"

@@ -32,10 +32,12 @@ COLUMN_ALIASES: Mapping[str, Sequence[str]] = {
     "patient": PATIENT_COLUMNS,
     "labels": (),
     "note": (),
+    "reasoning": (),
 }
 """The column names that are recognized for each role, in order of priority.
 
 `labels` holds a set of labels, and `note` a raw text. They are detected from the data, not by name.
+The user must name `reasoning`, the text before a completion, because it changes what the model learns.
 """
 _DATASET_FORMATS: Mapping[tuple[str, ...], str] = {
     ("messages",): "messages",
@@ -221,7 +223,7 @@ def _refuse_ranked_outputs(file: RowFile, name: str) -> None:
         raise InvalidInputError(
             f"{file.path} seems to hold preference pairs (two texts in every {name!r}), and preference "
             f"training is not supported; to learn the first, pass --column completion={name}.0, or to learn "
-            f"both as one text, --column completion={name}"
+            f"both as a JSON list, --column completion={name}"
         )
 
 

@@ -161,7 +161,8 @@ class Encoder(RecordEncoder[Example]):
         data = require_language_data(data)
         self._tokenizer, self.data = tokenizer, data
         self.chat_template = (
-            _FIXED_DATE + get_chat_template(tokenizer, reasoning=uses_reasoning(data))
+            _FIXED_DATE
+            + get_chat_template(tokenizer, reasoning=uses_reasoning(data), is_classifier=bool(data.labels))
             if data.template == "model"
             else None
         )
@@ -239,6 +240,12 @@ class Encoder(RecordEncoder[Example]):
                 raise InvalidInputError("the record has no text")
             return Example(tokens, np.arange(len(tokens)) > 0, record.stratum)
         return self._encode_chat(record)
+
+    def find_control_token(self, record: Record) -> str | None:
+        """Return a control token in a record's text. The stock tokenizer would not split it."""
+        texts = (text for message in record.messages for text in self._prepare_message(message).values())
+        found = (self._control.search(text.replace(_SPLIT_MARKER, "")) for text in texts)
+        return next((each[0] for each in found if each), None)
 
     def count_tokens(self, example: Example) -> int:
         """Return the length that `max_tokens` limits: the example's, plus that of the longest label."""

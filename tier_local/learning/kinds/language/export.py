@@ -28,7 +28,7 @@ from collegium.common.system.files import atomic_write
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.adapter import FullFineTuning, Lora, PTuning, VirtualTokens
-from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData
+from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData, get_json_schema
 from contracts.task.peft_config import (
     PEFT_CONFIG_FILE,
     PEFT_WEIGHTS_FILE,
@@ -76,6 +76,7 @@ _PROBE = "Is 38.5 °C a fever?"
 _TEXT = "\ufdd1"
 """Stands for the user's text in the card's messages. A Unicode noncharacter."""
 _MAX_PROBED_TOKENS = 8
+_SCHEMA_FILE = "json_schema.json"
 _JOIN_TEXT_PARTS = (
     "{% set joined = namespace(messages=[]) %}{% for message in messages %}"
     "{% set parts = message['content'] %}{% if parts is sequence and parts is not string "
@@ -157,6 +158,9 @@ def export_model(
         write(torch.float32)
         logger.warning("the export is in float32, as in training, because 16 bits would change the model")
     copy_licences(model_folder.iterdir(), folder)
+    if (schema := get_json_schema(spec.data)) is not None:
+        # In the order of the keys in training, which is the order in which servers generate them.
+        atomic_write(folder / _SCHEMA_FILE, f"{json.dumps(schema, indent=2, sort_keys=True)}\n".encode())
 
     facts = {
         "training precision": spec.base_model.precision,
@@ -313,6 +317,8 @@ def _describe_generation(encoder: Encoder) -> str:
     advice = "Always give your inference tool the generation config: it defines the stop tokens."
     if isinstance(data := encoder.data, TextData):
         return f"The model continues a text. Its chat template passes the message through unchanged. {advice}"
+    if get_json_schema(data) is not None:
+        return f"The model responds with JSON. A server's structured output takes `{_SCHEMA_FILE}`. {advice}"
     if not isinstance(data, ChoicesData):
         return advice
     # The task's author chose the labels: keep them from injecting lines.

@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from itertools import groupby
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 
 import numpy as np
 import torch
@@ -14,7 +14,16 @@ from contracts.adapter.manifest import Tensors
 from contracts.sanitize import sanitize_text
 from contracts.task import TaskSpec
 from contracts.task.adapter import Lora
-from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData, get_label_shares, get_strata
+from contracts.task.data import (
+    EXTRACTION_METRICS,
+    ChatData,
+    ChoicesData,
+    LanguageData,
+    TextData,
+    get_json_schema,
+    get_label_shares,
+    get_strata,
+)
 from contracts.task.defaults import DraftSettings
 from tier_local.common.devices import AttnImplementation, select_device
 from tier_local.common.errors import InvalidInputError
@@ -34,6 +43,7 @@ from tier_local.learning.kinds.language import generation, public_init
 from tier_local.learning.kinds.language.columns import detect_columns, resolve_roles
 from tier_local.learning.kinds.language.encoding import Encoder, Example
 from tier_local.learning.kinds.language.export import export_model
+from tier_local.learning.kinds.language.extraction import Extraction
 from tier_local.learning.kinds.language.layouts import ConversationLayout, build_synthetic_conversation
 from tier_local.learning.kinds.language.model import CausalLmModel
 from tier_local.learning.kinds.language.objectives import NextTokenObjective
@@ -61,14 +71,17 @@ class CausalLm(TaskKind[Example]):
     """
 
     example_type = Example
-    proportions = ("accuracy", "exact_match")
+    proportions: ClassVar[tuple[str, ...]] = ("accuracy", "exact_match", "valid_json")
     data: LanguageData
     model_folder: Path
+    _extraction: Extraction | None = None
 
     def __init__(self, data: LanguageData, model_folder: Path) -> None:
         resolve_auto_class(load_config(model_folder))
         self.model_folder, self.tokenizer = model_folder, load_tokenizer(model_folder)
         self.data, self.encoder = data, Encoder(self.tokenizer, data)
+        if (schema := get_json_schema(data)) is not None:
+            self._extraction = Extraction(schema)
 
     @classmethod
     def suggest(cls, request: DraftRequest) -> DraftSettings:
@@ -81,7 +94,7 @@ class CausalLm(TaskKind[Example]):
 
     def parse_row(self, layout: ConversationLayout, fields: Mapping[str, Any]) -> tuple[bytes, str | None]:
         """Convert a row to messages, or to a text and its label."""
-        conversation = layout.parse_row(fields)
+        conversation = layout.parse_row(fields).normalize(self._extraction)
         line = conversation.to_json_line(self.data)
         if roles := self.data.trainer_roles:
             line = layout.add_trainer_columns(line, fields, roles)
@@ -92,7 +105,12 @@ class CausalLm(TaskKind[Example]):
         full = self.encoder.encode_untruncated(record)
         is_skipped = self.encoder.truncate(record, full) is None
         is_split = not is_skipped and self.encoder.needs_windows(full)
-        return Inspection(tokens=self.encoder.count_tokens(full), is_skipped=is_skipped, is_split=is_split)
+        return Inspection(
+            tokens=self.encoder.count_tokens(full),
+            is_skipped=is_skipped,
+            is_split=is_split,
+            control_token=self.encoder.find_control_token(record),
+        )
 
     def preview(self, layout: ConversationLayout, line: bytes, *, is_synthetic: bool) -> str:
         """Decode a record's tokens, with ⟦ and ⟧ around those in the loss mask."""
@@ -235,7 +253,9 @@ class CausalLm(TaskKind[Example]):
         )
 
     def metrics(self, outputs: NDArray[Any], targets: NDArray[Any]) -> Mapping[str, float]:
-        """Return the accuracy of labels, with the risk metrics for two; or the exact match and chrF."""
+        """Return the accuracy of labels, with the risk metrics for two; or the scores of completions."""
+        if self._extraction:
+            return self._extraction.compute_metrics(list(outputs), list(targets))
         if isinstance(self.data, ChatData):
             return compute_text_metrics(list(outputs), list(targets), are_label_sets=self.data.multi_label)
         risks = compute_risk_metrics(outputs, targets) if outputs.shape[1] == 2 else {}
@@ -245,6 +265,8 @@ class CausalLm(TaskKind[Example]):
         """Add the scores of a chat model's completions."""
         if not isinstance(self.data, ChatData):
             return super().list_scores()
+        if self._extraction:
+            return dict.fromkeys(EXTRACTION_METRICS, 1.0) | dict(super().list_scores())
         label_sets = {"f1": 1.0} if self.data.multi_label else {}
         return {**label_sets, "chrf": 100.0, "exact_match": 1.0, **super().list_scores()}
 
@@ -278,7 +300,8 @@ class CausalLm(TaskKind[Example]):
             completions = self._complete(model, adapter, prompts, limits, progress)
             for index, completion, tokens in zip(batch, completions, references, strict=True):
                 reference = self.tokenizer.decode(tokens, skip_special_tokens=True).strip()
-                scores[index] |= self.metrics(np.array([completion], object), np.array([reference], object))
+                found = self.metrics(np.array([completion], object), np.array([reference], object))
+                scores[index] |= {name: found[name] for name in found.keys() & self.list_scores().keys()}
         return scores
 
     def detect_input_layout(self, file: RowFile, columns: Mapping[str, str]) -> ConversationLayout:

@@ -26,7 +26,7 @@ from tier_local.learning.data.layout import Layout, describe_columns, get_nested
 from tier_local.learning.data.records import InvalidRecordError
 from tier_local.learning.data.row_files import RowFile
 from tier_local.learning.kinds.fields import convert_to_json
-from tier_local.learning.kinds.language.chat_templates import join_reasoning
+from tier_local.learning.kinds.language.chat_templates import join_reasoning, split_reasoning
 from tier_local.learning.kinds.language.columns import (
     MEDIA_PLACEHOLDER,
     describe_format,
@@ -34,6 +34,7 @@ from tier_local.learning.kinds.language.columns import (
     is_media_field,
     resolve_roles,
 )
+from tier_local.learning.kinds.language.extraction import Extraction, format_json
 from tier_local.learning.kinds.language.multiple_choice import (
     OptionParser,
     format_question,
@@ -60,6 +61,8 @@ _OPTION_KEYS = ("key", "value", "text", "label")
 _KNOWN_KEYS = frozenset((*_ROLE_KEYS, *_CONTENT_KEYS, *_REASONING_KEYS, *_TOOL_KEYS, *_WEIGHT_KEYS))
 _MEDIA = re.compile("image|audio|video")
 _NO_LABELS = "none"
+_ANNOTATIONS = "answers.text"
+"""SQuAD's column, which lists each annotator's answer."""
 _SYNTHETIC = {
     "system": "You help the doctors of a hospital.",
     "user": "How much examplin does an adult take in a day?",
@@ -85,6 +88,13 @@ class Conversation:
     stratum: str | None = None
     choice: tuple[str, str] | None = None
     patient: str | None = None
+
+    def normalize(self, extraction: Extraction | None) -> Self:
+        """Apply `Extraction.normalize` to the last completion, if the task has a schema."""
+        if extraction is None or not isinstance(content := self.turns[-1]["content"], str):
+            return self
+        last = self.turns[-1] | {"content": extraction.normalize(content)}
+        return replace(self, turns=(*self.turns[:-1], last))
 
     def to_json_line(self, data: Data) -> bytes:
         """Serialize the row as one line of the trainer's JSON Lines format, without the newline.
@@ -131,6 +141,8 @@ class ConversationLayout(Layout):
 
     option_parser: OptionParser = match_letter
     """How completions refer to options in multiple-choice data."""
+    has_wrapped_completions: bool = False
+    """Whether every completion is a list of one text, as in BigBio, and so stands for that text."""
 
     @classmethod
     def detect(cls, file: RowFile, named: Mapping[str, str]) -> Self:
@@ -149,6 +161,10 @@ class ConversationLayout(Layout):
         columns, unused = detect_columns(file, resolve_roles(named))
         layout = cls(columns, unused)
         layout = replace(layout, unused=(*unused, *layout._find_unused_message_fields(file)))
+        rows = (row.fields for row in file.rows() if isinstance(row.fields, Mapping))
+        completions = filter(has_value, (layout._value(fields, "completion") for fields in rows))
+        is_wrapped = all(isinstance(each, list) and list(map(type, each)) == [str] for each in completions)
+        layout = replace(layout, has_wrapped_completions=is_wrapped)
         if "options" not in columns:
             return layout
         # Use all rows, because files are often sorted by label.
@@ -193,6 +209,8 @@ class ConversationLayout(Layout):
         if not with_target and turns[-1]["role"] != "assistant":
             turns.append(_turn("assistant", "?"))
         turns = _trim_turns(turns)
+        if with_target and (reasoning := self._text(fields, "reasoning")):
+            turns[-1] = _add_reasoning("reasoning", turns[-1], reasoning)
         if system and turns and turns[0]["role"] != "system":
             turns = [_turn("system", system), *turns]
         return Conversation(tuple(turns), stratum, choice, patient)
@@ -223,7 +241,7 @@ class ConversationLayout(Layout):
 
     def _completion_turns(self, fields: Mapping[str, Any]) -> list[Turn]:
         if "labels" not in self.columns:
-            return _turns("completion", self._value(fields, "completion"), "assistant")
+            return _turns("completion", self._read_completion(fields), "assistant")
         # A missing value may mean "not coded yet". Only an empty list says that no label applies.
         if (value := self._value(fields, "labels")) is None:
             raise InvalidRecordError("labels", "empty; write [] if no label applies")
@@ -237,12 +255,22 @@ class ConversationLayout(Layout):
             raise InvalidRecordError("labels", "empty; write [] if no label applies")
         return [_turn("assistant", "; ".join(labels) or _NO_LABELS)]
 
+    def _read_completion(self, fields: Mapping[str, Any]) -> Any:
+        """Return the completion's cell, with an object or a list as JSON text unless it holds messages."""
+        value = self._value(fields, "completion")
+        if not isinstance(value, Mapping | list) or self.has_wrapped_completions or _has_messages(value):
+            return value
+        if value is get_nested(fields, _ANNOTATIONS):
+            return list(dict.fromkeys(parse_text("completion", each) for each in value))
+        return format_json(_convert_cells(value))
+
     def _find_unused_message_fields(self, file: RowFile) -> list[str]:
         names: set[str] = set()
         for fields in (row.fields for row in file.rows() if isinstance(row.fields, Mapping)):
             for role in ("messages", "prompt", "completion"):
                 value = self._value(fields, role)
-                if _has_turns(turns := parse_cell(value) if role == "messages" else value):
+                turns = parse_cell(value) if role == "messages" else value
+                if _has_messages(turns) if role == "completion" else _has_turns(turns):
                     keys = (key for turn in turns if isinstance(turn, Mapping) for key in turn)
                     for key in set(map(str, keys)) - _KNOWN_KEYS:
                         # Any other key could be a record's text.
@@ -334,6 +362,8 @@ def build_synthetic_conversation(line: bytes, data: LanguageData, has_options: b
     turns = [_turn(turn["role"], _SYNTHETIC[turn["role"]]) for turn in json.loads(line)["messages"]]
     if has_options:
         turns[-2:] = [_turn("user", question), _turn("assistant", f"{ascii_uppercase[1]}. {_DOSES[1]}")]
+    if data.json_schema is not None:
+        turns[-1]["content"] = format_json({"drug": "examplin", "tablets": 2})
     if data.reasoning:
         turns[-1]["content"] = join_reasoning("One tablet lasts twelve hours.", turns[-1]["content"])
     return Conversation(tuple(turns), None if data.strata is None else data.strata[0])
@@ -342,7 +372,9 @@ def build_synthetic_conversation(line: bytes, data: LanguageData, has_options: b
 def _copy_cell(role: str, value: Any) -> Any:
     """Return a cell as JSON data, without the fields of its messages or options that are not used."""
     value = parse_cell(value) if role == "messages" else value
-    if role in ("messages", "prompt", "completion") and _has_turns(value):
+    if (role in ("messages", "prompt") and _has_turns(value)) or (
+        role == "completion" and _has_messages(value)
+    ):
         turns = (turn for turn in value if isinstance(turn, Mapping))
         return [{key: _copy_cell(key, turn[key]) for key in turn if key in _KNOWN_KEYS} for turn in turns]
     if role == "options" and isinstance(options := parse_cell(value), Mapping | list):
@@ -402,6 +434,26 @@ def _has_turns(value: object) -> bool:
     return isinstance(value, list) and any(isinstance(part, Mapping) for part in value)
 
 
+def _has_messages(value: object) -> bool:
+    """Return whether a completion is a list of messages, as opposed to one of extracted objects."""
+    return isinstance(value, list) and any(
+        _turn(part[key], "")["role"] == "assistant" or part.keys() == {"role", "content"}
+        for part in value
+        if isinstance(part, Mapping)
+        for key in part.keys() & _ROLE_KEYS
+        if part.keys() & {*_CONTENT_KEYS, *_TOOL_KEYS}
+    )
+
+
+def _convert_cells(value: Any) -> Any:
+    """Convert Parquet's dates and decimals within a value to JSON data, and keep its texts as they are."""
+    if isinstance(value, Mapping):
+        return {key: _convert_cells(part) for key, part in value.items()}
+    if isinstance(value, list):
+        return list(map(_convert_cells, value))
+    return value if isinstance(value, str) else convert_to_json(value)
+
+
 def _trim_turns(turns: list[Turn]) -> list[Turn]:
     """Drop assistant greetings before the first prompt and user messages after the last completion."""
     system = [turn for turn in turns[:1] if turn["role"] == "system"]
@@ -434,13 +486,18 @@ def _parse_turn(field: str, message: Mapping[str, Any]) -> Turn:
         raise InvalidRecordError(
             field, "weights are not supported: all assistant messages are learnt, and no others"
         )
-    if reasoning := parse_text(
-        field, [message[key] for key in _REASONING_KEYS if has_value(message.get(key))]
-    ):
-        if not (is_learnt and isinstance(turn["content"], str)):
-            raise InvalidRecordError(field, "reasoning must belong to an assistant's text")
-        turn["content"] = join_reasoning(reasoning, turn["content"])
-    return turn
+    # Servers send the same text under several keys.
+    texts = dict.fromkeys(parse_text(field, message.get(key)) for key in _REASONING_KEYS)
+    reasoning = "\n".join(filter(None, texts))
+    return _add_reasoning(field, turn, reasoning) if reasoning else turn
+
+
+def _add_reasoning(field: str, turn: Turn, reasoning: str) -> Turn:
+    if turn["role"] != "assistant" or not isinstance(turn["content"], str):
+        raise InvalidRecordError(field, "reasoning must belong to an assistant's text")
+    if split_reasoning(turn["content"])[0]:
+        raise InvalidRecordError(field, "the completion already starts with reasoning")
+    return turn | {"content": join_reasoning(reasoning, turn["content"])}
 
 
 def _turns(field: str, value: Any, role: str) -> list[Turn]:

@@ -1,21 +1,22 @@
 """Draft settings for a causal language model, from its size and a sample of the data.
 
 From the data they contain only what `tier_local.learning.data.disclosure` allows: a common system prompt,
-labels, strata and added tokens, the labels' rounded frequencies, and a rounded length.
+labels, strata and added tokens, the keys of JSON completions, the labels' rounded frequencies, and a rounded
+length.
 """
 
 from collections import Counter
 from collections.abc import Hashable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Literal
+from typing import Any, Literal
 
 import numpy as np
 from pydantic import PositiveInt
 from transformers import PreTrainedTokenizerFast
 
 from contracts.spec_model import SpecModel
-from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData
+from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData, get_json_schema
 from contracts.task.defaults import DraftSettings, get_setting, merge_settings
 from tier_local.common.errors import InvalidInputError, RecordsTooLongError
 from tier_local.learning.data.cells import merge_spellings, normalize_label
@@ -35,10 +36,11 @@ from tier_local.learning.data.records import (
 )
 from tier_local.learning.data.row_files import RowFile
 from tier_local.learning.data.trainer_columns import infer_column_types
-from tier_local.learning.kinds.base import DraftRequest
+from tier_local.learning.kinds.base import DraftRequest, review_control_tokens
 from tier_local.learning.kinds.features import fit_max_tokens, round_shares
 from tier_local.learning.kinds.language.chat_templates import split_reasoning
 from tier_local.learning.kinds.language.encoding import Encoder, Example
+from tier_local.learning.kinds.language.extraction import Extraction, parse_structure, propose_schema
 from tier_local.learning.kinds.language.layouts import Conversation, ConversationLayout
 from tier_local.learning.kinds.language.untrained_tokens import find_untrained_tokens
 from tier_local.learning.kinds.language.windows import plan_windows
@@ -94,6 +96,8 @@ class _DatasetStats:
     completions: Tally[str] = field(default_factory=Tally)
     systems: Tally[str] = field(default_factory=Tally)
     strata: Tally[str] = field(default_factory=Tally)
+    structured: list[tuple[Any, Hashable]] = field(default_factory=list)
+    """The completions that are JSON objects or lists, each with its patient."""
 
     def add(self, conversation: Conversation, patient: Hashable) -> None:
         """Count one record."""
@@ -107,12 +111,19 @@ class _DatasetStats:
             conversation.choice[0] if conversation.choice else str(turns[-1]["content"]), patient
         )
         self.systems.add("".join(systems), patient)
+        if (value := parse_structure(str(turns[-1]["content"]))) is not None:
+            self.structured.append((value, patient))
         if conversation.stratum is not None:
             self.strata.add(conversation.stratum, patient)
 
+    @property
+    def is_extraction(self) -> bool:
+        """Whether nearly all completions are JSON objects or lists."""
+        return len(self.structured) >= _MIN_COVERAGE * self.records.total()
+
     def labels(self) -> tuple[str, ...] | None:
         """Return the sorted labels if the dataset looks like a classification task, otherwise None."""
-        if self.reasoning or "labels" in self.roles:
+        if self.reasoning or "labels" in self.roles or self.is_extraction:
             return None
         is_system_shared = self.systems.count_patients().keys() == {self.system} == self.systems.find_shared()
         if self.multi_turn or not is_system_shared or len(self.system) > _MAX_SYSTEM_CHARACTERS:
@@ -135,12 +146,16 @@ class _Sample:
         examples: The records, at their full length.
         lengths: For each patient, the tokens of the longest record and of its prompt.
         added_tokens: The tokenizer's added tokens that enough patients' records contain.
+        control_tokens: For each example, a control token in its text.
+        rejected: The number of other sampled records, by the reason why they are unusable.
     """
 
     encoder: Encoder
     examples: list[Example]
     lengths: list[tuple[int, int]]
     added_tokens: set[int]
+    control_tokens: list[str | None]
+    rejected: Counter[str]
 
     def mostly_fits(self, max_tokens: int) -> bool:
         """Return whether nearly all patients have no longer record."""
@@ -221,6 +236,8 @@ def _fit_records(request: DraftRequest, model: Path) -> DraftSettings:
         if stats.reasoning and tokenizer.chat_template is not None:
             raise InvalidInputError(f"the base model cannot learn the records' reasoning: {error}") from error
         sample = _sample_records(stats, "plain", tokenizer, layouts)
+    for warning in review_control_tokens(sample.control_tokens):
+        request.warn(warning)
     data = sample.encoder.data
     section = {"kind": data.kind, **data.model_dump(exclude_defaults=True)}
     # The user's options become keys of their own.
@@ -229,6 +246,9 @@ def _fit_records(request: DraftRequest, model: Path) -> DraftSettings:
         section["prompt"] = data.prompt
         if len(set(map(normalize_label, data.labels))) < len(data.labels):
             request.warn("some labels differ only in case; merge any that mean the same, in the prompt too")
+    elif stats.is_extraction:
+        for reason, count in sample.rejected.items():
+            request.warn(f"{count} sampled record(s) would be rejected: {reason}")
     elif 1 < len(stats.completions.count_patients()) <= stats.records.total() / 3:
         request.warn(
             "the completions recur, but this is no classification task: that needs single exchanges with one "
@@ -305,7 +325,8 @@ def _sample_records(
     data = _build_data_spec(stats, template)
     encoder, reader = Encoder(tokenizer, data), RecordReader(data)
     longest, rejected, used = dict[Hashable, tuple[int, int]](), Counter[str](), Tally[int]()
-    examples = []
+    examples, control_tokens = [], []
+    extraction = None if (schema := get_json_schema(data)) is None else Extraction(schema)
     stride, added = stats.records.total() // _SAMPLE_RECORDS + 1, set(tokenizer.added_tokens_decoder)
     for number, conversation in enumerate(_conversations(layouts, Counter())):
         patient = conversation.patient or number
@@ -313,17 +334,19 @@ def _sample_records(
         if number % stride and (patient in longest or len(longest) >= MIN_PATIENTS):
             continue
         try:
-            example = encoder.encode_untruncated(reader.record(conversation.to_json_line(data)))
+            record = reader.record(conversation.normalize(extraction).to_json_line(data))
+            example = encoder.encode_untruncated(record)
         except (InvalidRecordError, InvalidInputError) as error:
             rejected[str(error)] += 1
             continue
         examples.append(example)
+        control_tokens.append(encoder.find_control_token(record))
         prompt_length = int(example.loss_mask.argmax()) if example.loss_mask.any() else example.length
         longest[patient] = max(longest.get(patient, (0, 0)), (encoder.count_tokens(example), prompt_length))
         for token in added.intersection(example.input_ids.tolist()):
             used.add(token, patient)
     require_enough_patients(len(longest), rejected)
-    return _Sample(encoder, examples, list(longest.values()), used.find_shared())
+    return _Sample(encoder, examples, list(longest.values()), used.find_shared(), control_tokens, rejected)
 
 
 def _conversations(
@@ -364,6 +387,7 @@ def _build_data_spec(stats: _DatasetStats, template: Literal["model", "plain"]) 
             ),
             reasoning=stats.reasoning > 0,
             multi_label="labels" in stats.roles,
+            json_schema=propose_schema(stats.structured) if stats.is_extraction else None,
         )
     hint, counts = "", merge_spellings(stats.completions.count_rows())
     if stats.options:

@@ -31,6 +31,14 @@ THINKS = (
     "{% if add_generation_prompt %}<|im_start|>assistant\n<think>"
     "{{ '</think>' if enable_thinking is defined and not enable_thinking }}{% endif %}"
 )
+CHANNEL = (
+    "{% for m in messages %}<|im_start|>{{ m.role }}{{ '<|channel|>final' if m.role == 'assistant' }}\n"
+    "{{ m.content }}<|im_end|>{% endfor %}{% if add_generation_prompt %}<|im_start|>assistant{% endif %}"
+)
+ASSEMBLED = (
+    "{% for m in messages %}{{ '<|' + m.role + '|>' + m.content }}<|im_end|>{% endfor %}"
+    "{% if add_generation_prompt %}<|assistant|>{% endif %}"
+)
 DATED = "{{ strftime_now('%d %B') }}" + CHATML
 
 
@@ -113,13 +121,28 @@ def test_label_includes_the_templates_leading_space() -> None:
     assert [tokenizer.decode(label) for label in labels] == [" yes", " no"]
 
 
-def test_added_vocabulary_word_is_encoded_as_ordinary_text() -> None:
-    tokenizer = make_tokenizer()
-    tokenizer.add_tokens(["examplin", "<note>"])
-    word, control = tokenizer.convert_tokens_to_ids(["examplin", "<note>"])
-    tokens = encoded(tokenizer, chat_record("examplin", "<note>")).input_ids
-    assert word in tokens
-    assert control not in tokens
+@pytest.mark.parametrize("template", [CHATML, THINKS, CHANNEL, ASSEMBLED])
+def test_trained_tokens_are_those_of_the_stock_tokenizer(template: str) -> None:
+    tokenizer = make_tokenizer(template)
+    tokenizer.add_tokens(["examplin", "[NAME]", "user", "<|user|>", "<|channel|>"])
+    prompt = "[NAME], a user of examplin"
+
+    def tokenize(completion: str) -> list[int]:
+        turns = [{"role": "user", "content": prompt}, {"role": "assistant", "content": completion}]
+        return tokenizer.apply_chat_template(turns, return_dict=False)
+
+    assert encoded(tokenizer, chat_record(prompt, "[NAME]")).input_ids.tolist() == tokenize("[NAME]")
+    encoder = Encoder(tokenizer, ChoicesData(kind="choices", labels=("no", "urgent"), max_tokens=200))
+    trained = [*encoder.encode_untruncated(choice_record(prompt)).input_ids, *encoder.label_token_ids[1]]
+    assert trained == tokenize("urgent")[: len(trained)]
+
+
+@pytest.mark.parametrize(("template", "marker"), [(CHANNEL, "<|channel|>"), (ASSEMBLED, "<|user|>")])
+def test_a_record_cannot_forge_a_marker_that_is_not_special(template: str, marker: str) -> None:
+    tokenizer = make_tokenizer(template)
+    tokenizer.add_tokens([marker])
+    tokens = encoded(tokenizer, chat_record(marker, marker)).input_ids.tolist()
+    assert tokens.count(tokenizer.convert_tokens_to_ids(marker)) == 1
 
 
 def test_task_system_message_is_used_if_the_record_has_none() -> None:

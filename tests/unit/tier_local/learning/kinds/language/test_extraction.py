@@ -1,0 +1,54 @@
+"""The metrics and schemas of completions that are JSON."""
+
+from typing import Any
+
+import pytest
+
+from tier_local.common.errors import InvalidInputError
+from tier_local.learning.kinds.language.extraction import Extraction, propose_schema
+
+SCHEMA = {"type": "object", "properties": {"drug": {"type": "string"}, "mg": {"type": "number"}}}
+
+
+@pytest.mark.parametrize(
+    ("completion", "f1", "valid", "exact"),
+    [
+        ('{"route": null, "mg": 5.0, "drug": "x"}', 1, 1, 1),
+        ('<think>Hm.</think>{"drug":"x","mg":5}', 1, 1, 0),
+        ('{"drug":"x","mg":50}', 0.5, 1, 0),
+        ('{"drug":"x","mg":"5"}', 0.5, 0, 0),
+        ('{"drug":"x","mg":5', 0, 0, 0),
+        ('{"drug":"x","mg":NaN}', 0, 0, 0),
+    ],
+)
+def test_values_count_and_their_spelling_does_not(completion: str, f1: float, valid: int, exact: int) -> None:
+    found = Extraction(SCHEMA).compute_metrics([completion], ['{"drug":"x","mg":5,"route":null}'])
+    assert (found["f1"], found["valid_json"], found["exact_match"]) == (f1, valid, exact)
+
+
+def test_an_item_of_a_list_counts_whole_and_as_often_as_it_occurs() -> None:
+    def score(completion: str, reference: str) -> tuple[float, float]:
+        found = Extraction({}).compute_metrics([completion], [reference])
+        return found["precision"], found["recall"]
+
+    assert score('[{"a":1,"b":2},{"a":2,"b":1}]', '[{"a":1,"b":1},{"a":2,"b":2}]') == (0, 0)
+    assert score('["x"]', '["x","x"]') == (1, 0.5)
+    assert score("[]", "[]") == (1, 1)
+    assert score("none", "[]") == (0, 0)
+
+
+def test_records_without_a_field_do_not_raise_its_score() -> None:
+    found = Extraction(SCHEMA).compute_metrics(["{}"] * 10, ["{}"] * 9 + ['{"mg":5}'])
+    assert (found["f1"], found["mg.f1"]) == (0.9, 0)
+
+
+def test_one_patients_many_records_do_not_change_a_proposed_schema() -> None:
+    values = [({"mg": at} | ({"drug": "x"} if at % 2 else {}), at) for at in range(20)]
+    assert propose_schema(values) == SCHEMA | {"required": ["mg"]}
+    assert propose_schema(values + [({"Smith": [1], "drug": None}, "smith")] * 50) == propose_schema(values)
+
+
+@pytest.mark.parametrize("schema", [{"type": "text"}, {"$ref": "file:///etc/passwd"}, {"pattern": r"(a)\1"}])
+def test_a_schema_that_is_invalid_or_unsafe_is_refused(schema: dict[str, Any]) -> None:
+    with pytest.raises(InvalidInputError):
+        Extraction(schema)
