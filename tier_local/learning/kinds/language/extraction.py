@@ -83,6 +83,7 @@ class Extraction:
         """Return each of `EXTRACTION_METRICS` as a mean over records, and three for each top-level field.
 
         A field's metrics, such as `dose.f1`, pool the facts of all records, because most may lack the field.
+        A field that no reference fills has none.
         """
         pairs = list(zip(map(_read_output, completions), map(_read_output, references), strict=True))
         scores = [self._score(*pair) for pair in pairs]
@@ -90,7 +91,8 @@ class Extraction:
         facts = [(_count_facts(found), _count_facts(expected)) for found, expected in pairs]
         for field in self._fields:
             own = [(_select(found, field), _select(expected, field)) for found, expected in facts]
-            metrics |= {f"{field}.{name}": value for name, value in _compare(own).items()}
+            if any(expected for _, expected in own):
+                metrics |= {f"{field}.{name}": value for name, value in _compare(own).items()}
         return metrics
 
     def _score(self, found: str | None, expected: str | None) -> dict[str, float]:
@@ -133,7 +135,8 @@ def _refuse_reference(uri: str) -> NoReturn:
 def _read_output(content: str) -> str | None:
     """Return the canonical text of a model's response, or None unless that is strict JSON."""
     try:
-        return format_json(json.loads(split_reasoning(content)[1]))
+        # Some generation prompts open the reasoning, so that a completion only closes it.
+        return format_json(json.loads(content.rpartition("</think>")[2]))
     except (ValueError, RecursionError, InvalidRecordError):
         return None
 

@@ -14,7 +14,7 @@ SCHEMA = {"type": "object", "properties": {"drug": {"type": "string"}, "mg": {"t
     ("completion", "f1", "valid", "exact"),
     [
         ('{"route": null, "mg": 5.0, "drug": "x"}', 1, 1, 1),
-        ('<think>Hm.</think>{"drug":"x","mg":5}', 1, 1, 0),
+        ('Hm.</think>{"drug":"x","mg":5}', 1, 1, 0),
         ('{"drug":"x","mg":50}', 0.5, 1, 0),
         ('{"drug":"x","mg":"5"}', 0.5, 0, 0),
         ('{"drug":"x","mg":5', 0, 0, 0),
@@ -40,6 +40,7 @@ def test_an_item_of_a_list_counts_whole_and_as_often_as_it_occurs() -> None:
 def test_records_without_a_field_do_not_raise_its_score() -> None:
     found = Extraction(SCHEMA).compute_metrics(["{}"] * 10, ["{}"] * 9 + ['{"mg":5}'])
     assert (found["f1"], found["mg.f1"]) == (0.9, 0)
+    assert "drug.f1" not in found
 
 
 def test_one_patients_many_records_do_not_change_a_proposed_schema() -> None:
