@@ -34,10 +34,10 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1799074839,'uid 0','host','submit records for task 0x5a24778dd5b6c4a2081f5e3c06f82f5437bc016aff6b61bf85f1224ade3d80c4',NULL,NULL,NULL,'started',NULL,'06363f0cba954633ace908e03cf4a6a4','0x84bdeb5ac8a7352268429e2ac0bdc9f89cd183345516a4f9a4ae503647b923b5','0x0000000000000000000000000000000000000000000000000000000000000000','0x5e4b22b91effa4210d369837454ed8052ce6985fc92f65ccb4a37c0eec99199d');
-INSERT INTO "audit_log" VALUES(2,1799074839,'uid 0','host','submit records for task 0x5a24778dd5b6c4a2081f5e3c06f82f5437bc016aff6b61bf85f1224ade3d80c4',NULL,NULL,NULL,'done',NULL,'4779a34cecf4429896b9a4b4b485e662','0xb7c0f458df5f62bb0f34591f888395cede5ef919fdab5d3431fc39c649958874','0x5e4b22b91effa4210d369837454ed8052ce6985fc92f65ccb4a37c0eec99199d','0x0a19c8963a7918230ef840fee0d461448219cb115c9e0b8e713a378319a236b7');
-INSERT INTO "audit_log" VALUES(3,1799074840,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'started',NULL,'062db1014a0644c8a2251e0c09f6864a','0xff22ad0343e406b0cc72e272c75ddb207ad1363eb4691521784c3498989104eb','0x0a19c8963a7918230ef840fee0d461448219cb115c9e0b8e713a378319a236b7','0xac833be46e94b23d19b6414f1a25237ffa3d7e094d5ad994479c09c4825bc572');
-INSERT INTO "audit_log" VALUES(4,1799074840,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'done',NULL,'b846b89d942d4ffaafeefb5d8bd67278',NULL,'0xac833be46e94b23d19b6414f1a25237ffa3d7e094d5ad994479c09c4825bc572','0xb0c9a53c8d5f4fc0fc94307aa799cd0b41896ce13def1bd98066568bef23bd5b');
+INSERT INTO "audit_log" VALUES(1,1799077905,'uid 0','host','submit records for task 0x5a24778dd5b6c4a2081f5e3c06f82f5437bc016aff6b61bf85f1224ade3d80c4',NULL,NULL,NULL,'started',NULL,'ba67d13848134ef0b4272764d7ef55cb','0x84bdeb5ac8a7352268429e2ac0bdc9f89cd183345516a4f9a4ae503647b923b5','0x0000000000000000000000000000000000000000000000000000000000000000','0x48fea1c35e8bca5e2c1dd3136896009eab639d570142f7858c0c2aef625f8f19');
+INSERT INTO "audit_log" VALUES(2,1799077905,'uid 0','host','submit records for task 0x5a24778dd5b6c4a2081f5e3c06f82f5437bc016aff6b61bf85f1224ade3d80c4',NULL,NULL,NULL,'done',NULL,'6e936670bc734102980b32ad0515162a','0xb7c0f458df5f62bb0f34591f888395cede5ef919fdab5d3431fc39c649958874','0x48fea1c35e8bca5e2c1dd3136896009eab639d570142f7858c0c2aef625f8f19','0x7add282f3e164efbbd6f1237c4a3ba4bbe075a99553dd9098ea7b79edb5f8d82');
+INSERT INTO "audit_log" VALUES(3,1799077906,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'started',NULL,'5209ef45b9ef42b4a821ccc2dd7a288b','0xff22ad0343e406b0cc72e272c75ddb207ad1363eb4691521784c3498989104eb','0x7add282f3e164efbbd6f1237c4a3ba4bbe075a99553dd9098ea7b79edb5f8d82','0x53ccc555e7c80245c4b1effd0f1e4b8431adc37c4e26c87218ebe8e96938afb0');
+INSERT INTO "audit_log" VALUES(4,1799077906,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'done',NULL,'71b535c8ffd8424398b8c9692889abdf',NULL,'0x53ccc555e7c80245c4b1effd0f1e4b8431adc37c4e26c87218ebe8e96938afb0','0x54ca67fae3405c4a67599eab7adfdbaf986580aa537f6be99cab378c059a6311');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -60,8 +60,8 @@ CREATE INDEX ix_audit_log_principal ON audit_log (principal);
 CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
 CREATE INDEX ix_audit_log_task ON audit_log (task);
 CREATE INDEX ix_audit_log_node ON audit_log (node);
-CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
 CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
+CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
 DELETE FROM "sqlite_sequence";
 COMMIT;
 PRAGMA user_version = 0;

@@ -32,9 +32,9 @@ CREATE TABLE api_tokens (
 	issuers JSON NOT NULL, 
 	UNIQUE (secret_hash)
 );
-INSERT INTO "api_tokens" VALUES(1799074825,'the hub',NULL,1,'9d4d3ddd2fb9e3000c8935891b066596d3215023d9a233f2c6e27e8e6a412721','first admin','admin',NULL,NULL,1806850825,'[]');
-INSERT INTO "api_tokens" VALUES(1799074825,'the hub',NULL,2,'c940283b74d32be7a359354062027c8ac23a3b83246231578e4c13e4663ec320','first auditor','auditor',NULL,NULL,1806850825,'[]');
-INSERT INTO "api_tokens" VALUES(1799074825,'the hub',NULL,3,'d55db03ab820f9de903919eac5b63a0b8a2a6e997149367d461ae144b42b7116','coordinator','coordinator',NULL,NULL,1806850825,'[]');
+INSERT INTO "api_tokens" VALUES(1799077889,'the hub',NULL,1,'5aa121602d90a6eb6331f1945f7d251732feaceb480a9a3825dedd154809eb69','first admin','admin',NULL,NULL,1806853889,'[]');
+INSERT INTO "api_tokens" VALUES(1799077889,'the hub',NULL,2,'d6dba4cf31fd60f94c306c9d1cca63371634792296669fc2611a04fbe27642b4','first auditor','auditor',NULL,NULL,1806853889,'[]');
+INSERT INTO "api_tokens" VALUES(1799077889,'the hub',NULL,3,'3d9b3978a9d56dccdd300756aee8acd32ba13710f843d40df2f5d93dc08fde29','coordinator','coordinator',NULL,NULL,1806853889,'[]');
 CREATE TABLE audit_check (
 	begun_unix_s BIGINT NOT NULL, 
 	checked_rows BIGINT NOT NULL, 
@@ -72,11 +72,11 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1799074825,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'91f314b0d41d4bf1b52c3a71df63bac7',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0xc0dd6cef1f23afe802c37d6587ab53d642c1e44f80fa4f5df4c715214454dfcd');
-INSERT INTO "audit_log" VALUES(2,1799074825,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'7cc355a5963942a5aadee3470a35832d',NULL,'0xc0dd6cef1f23afe802c37d6587ab53d642c1e44f80fa4f5df4c715214454dfcd','0x36674657b4b9aa37868e3aa161de93e6a43d48491dfe371b1b3d51d9ec10be12');
-INSERT INTO "audit_log" VALUES(3,1799074825,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'d075986e7cd64f07aeeb6b352de06080',NULL,'0x36674657b4b9aa37868e3aa161de93e6a43d48491dfe371b1b3d51d9ec10be12','0x44fe8653e66d37fb0d33014a628e32d611fb6ecf4af25d8634ddf10df4a133c2');
-INSERT INTO "audit_log" VALUES(4,1799074825,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'4dc9fe1894274f9cadd9dc052036aec4',NULL,'0x44fe8653e66d37fb0d33014a628e32d611fb6ecf4af25d8634ddf10df4a133c2','0xaa53f4fe320eb0c7d31b3625d3bd74f25cc89d40b526cc60a5e3a8c01ec7411b');
-INSERT INTO "audit_log" VALUES(5,1799074826,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'2d04af06d9994243886f8a24eec472f2',NULL,'0xaa53f4fe320eb0c7d31b3625d3bd74f25cc89d40b526cc60a5e3a8c01ec7411b','0x2b0b7e1d1af73c497d8242bd21f871e4b343c414052d4d5d7d679245009ba39f');
+INSERT INTO "audit_log" VALUES(1,1799077889,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'ad195f1203704736b5a27c8d46ecfe24',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0x352e7ffd8c044e1af7678405b4d60cddcadab7151824c5ef42758c423c79a60a');
+INSERT INTO "audit_log" VALUES(2,1799077889,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'d54ac287201e486faff1988829b1ce63',NULL,'0x352e7ffd8c044e1af7678405b4d60cddcadab7151824c5ef42758c423c79a60a','0xd3fe586e5d1f35853d3371879342b91ada69c2e15cd937c74f5f4225fe65ae8c');
+INSERT INTO "audit_log" VALUES(3,1799077889,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'d9d33b97bddd47eea0b43bc5622a7a98',NULL,'0xd3fe586e5d1f35853d3371879342b91ada69c2e15cd937c74f5f4225fe65ae8c','0xae1c753a2cf547fd39715dde7e86cabf14f069fbccffd96dd7b320f289a907ba');
+INSERT INTO "audit_log" VALUES(4,1799077889,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'8ad1ae2d590842d597c85c2379ee7fec',NULL,'0xae1c753a2cf547fd39715dde7e86cabf14f069fbccffd96dd7b320f289a907ba','0x0c53785a5bc8ec209a498eb0dcd0439be1d64c04c9c07bc2606024bf951db6e9');
+INSERT INTO "audit_log" VALUES(5,1799077889,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'694e7793d38f41b7a35e1e90a1321d0f',NULL,'0x0c53785a5bc8ec209a498eb0dcd0439be1d64c04c9c07bc2606024bf951db6e9','0x00a364b9d5073a28185abc530cef2940a2d55f9d09d8953af49167dce059d180');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -90,14 +90,14 @@ CREATE TABLE chain_blocks (
 	hash VARCHAR(66) NOT NULL, 
 	PRIMARY KEY (number)
 );
-INSERT INTO "chain_blocks" VALUES(1,'0xecdda3e1f573cfa938a69d71430f3824d093d3359e035c2086401e7f076feee9');
-INSERT INTO "chain_blocks" VALUES(2,'0x7ac81f326c21931b0519a73fa9eea839b656d2828557ccf907841508a2c71b58');
-INSERT INTO "chain_blocks" VALUES(3,'0x2715149a339944d9ce8843f26ff1d3f99d914974bc03eba06dc9b3edec72c50c');
-INSERT INTO "chain_blocks" VALUES(4,'0x5c2eda7f571778ed64f550c8b13925c4edd5bbd379ff7b1eab5845752ec0ab05');
-INSERT INTO "chain_blocks" VALUES(5,'0x91fca0ced20a819e815efea2f29839e37eef3e9e0bb295193b61b8f849e6aecd');
-INSERT INTO "chain_blocks" VALUES(6,'0x1d20760b493cb69198f78d88d6ac9697726c0d4a2a3b6d01a34adb1cb9ba6734');
-INSERT INTO "chain_blocks" VALUES(7,'0x03afefdbc8f7bb27c01c852fbec0ff2d9b239512d0ae5d7a9c4ff5cc6c0827d1');
-INSERT INTO "chain_blocks" VALUES(8,'0x04e24fe3edb090fe654d53241b42e38c99a4694a5e6f71ba7f255844a5e2f270');
+INSERT INTO "chain_blocks" VALUES(1,'0x45cddc2aa9d715f404ec327503d9489dd7f1f5c3c76ed1c38a3d27cdd9a1f159');
+INSERT INTO "chain_blocks" VALUES(2,'0x73f775b99232449e57f9d3a745b84bef8dee2e9c13a1f948a05998e41b5bedd4');
+INSERT INTO "chain_blocks" VALUES(3,'0x8eb80a213b3e86b3ff321c545d7cf0b5448b99d48ad6303e1a96a7b1814bcb25');
+INSERT INTO "chain_blocks" VALUES(4,'0x08c9b367cb09d92b0b77bc9009d7581160aa9d8792d75c0d2cc937d45b30a919');
+INSERT INTO "chain_blocks" VALUES(5,'0x01f5a61e4cd3d819d500e5ce36b99c60250f216eaa21e3962038fbe0d3c50e27');
+INSERT INTO "chain_blocks" VALUES(6,'0x170b9d16dd8f17b1ec5629345e2e5f69de2bf9f0eca97f81d6b34e807cf7eb48');
+INSERT INTO "chain_blocks" VALUES(7,'0x792f1d3cfcf77adc5813306f53a6a881e5934031281af09521769d56adafe065');
+INSERT INTO "chain_blocks" VALUES(8,'0xc42bf3cbb2471bbd159e25b56d9995fb5d4ccc81a619437b3535bf0a6a9eccf0');
 CREATE TABLE chain_cursor (
 	id BIGINT NOT NULL, 
 	number BIGINT NOT NULL, 
@@ -107,7 +107,7 @@ CREATE TABLE chain_cursor (
 	final_number BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-INSERT INTO "chain_cursor" VALUES(1,8,'0x04e24fe3edb090fe654d53241b42e38c99a4694a5e6f71ba7f255844a5e2f270','0x03afefdbc8f7bb27c01c852fbec0ff2d9b239512d0ae5d7a9c4ff5cc6c0827d1',1799074826,8);
+INSERT INTO "chain_cursor" VALUES(1,8,'0xc42bf3cbb2471bbd159e25b56d9995fb5d4ccc81a619437b3535bf0a6a9eccf0','0x792f1d3cfcf77adc5813306f53a6a881e5934031281af09521769d56adafe065',1799077889,8);
 CREATE TABLE chain_documents (
 	kind VARCHAR(20) NOT NULL, 
 	"key" VARCHAR(100) NOT NULL, 
@@ -117,7 +117,7 @@ CREATE TABLE chain_documents (
 	PRIMARY KEY (kind, "key", block)
 );
 INSERT INTO "chain_documents" VALUES('council','',1,2,'{"changed_block":1,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":null,"pay_weights_percent":{}}');
-INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":"0xDb65b6E914E3C4dD687349DB93ad8399Fa0b3aCd","pay_weights_percent":{}}');
+INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":"0xC7e62f29E07394baD4f38e97dA4771D15B88254a","pay_weights_percent":{}}');
 CREATE TABLE chain_labels (
 	label VARCHAR(20) NOT NULL, 
 	value VARCHAR(100) NOT NULL, 
@@ -190,8 +190,8 @@ CREATE TABLE event_stream (
 	node VARCHAR(42), 
 	facts JSON NOT NULL
 );
-INSERT INTO "event_stream" VALUES(1,1799074826,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
-INSERT INTO "event_stream" VALUES(2,1799074826,'council.helper_named',NULL,NULL,NULL,'{"helper": "0xDb65b6E914E3C4dD687349DB93ad8399Fa0b3aCd"}');
+INSERT INTO "event_stream" VALUES(1,1799077890,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
+INSERT INTO "event_stream" VALUES(2,1799077890,'council.helper_named',NULL,NULL,NULL,'{"helper": "0xC7e62f29E07394baD4f38e97dA4771D15B88254a"}');
 CREATE TABLE flower_runs (
 	id INTEGER NOT NULL, 
 	task BIGINT NOT NULL, 
@@ -443,19 +443,19 @@ CREATE INDEX ix_audit_log_principal ON audit_log (principal);
 CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
 CREATE INDEX ix_audit_log_task ON audit_log (task);
 CREATE INDEX ix_audit_log_node ON audit_log (node);
-CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
 CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
+CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
 CREATE INDEX ix_grants_token ON grants (token);
-CREATE UNIQUE INDEX ix_chain_documents_current ON chain_documents (kind, "key") WHERE replaced_block IS NULL;
 CREATE INDEX ix_chain_documents_replaced ON chain_documents (replaced_block) WHERE replaced_block IS NOT NULL;
 CREATE INDEX ix_chain_documents_block ON chain_documents (block);
+CREATE UNIQUE INDEX ix_chain_documents_current ON chain_documents (kind, "key") WHERE replaced_block IS NULL;
 CREATE INDEX ix_chain_labels_block ON chain_labels (block);
 CREATE INDEX ix_chain_labels_key ON chain_labels (label, "key");
 CREATE INDEX ix_outbox_round ON outbox (task, round);
+CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
+CREATE INDEX ix_outbox_status ON outbox (status);
 CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
 CREATE INDEX ix_outbox_block_number ON outbox (block_number);
-CREATE INDEX ix_outbox_status ON outbox (status);
-CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
 CREATE INDEX ix_transactions_slot ON transactions (sender, nonce);
 CREATE INDEX ix_event_stream_round ON event_stream (task, round);
 CREATE INDEX ix_enrolments_node ON enrolments (node);
