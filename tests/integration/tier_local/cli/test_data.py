@@ -86,12 +86,12 @@ def test_table_becomes_a_task_and_a_hospitals_files(
     )
     assert checked.returncode == 0, checked.stderr
     facts = json.loads(checked.stdout)["data"]
-    assert (facts["usable"], facts["tolerated_dishonest"]) == (60, 1)
+    assert (facts["usable"], facts["tolerated_dishonest"]) == (60, 0)
     assert {stratum["name"]: stratum["records"] for stratum in facts["strata"]} == {"no": 20, "yes": 40}
     assert any(stratum["heldout"] for stratum in facts["strata"])
     completed = collegium(tmp_path, "submit", "task.toml", "--dry-run", *cache, "--out", "task")
     assert completed.returncode == 0, completed.stderr
-    assert all(" 1 dishonest" in each.stdout for each in (drafted, completed))
+    assert all(" 0 dishonest" in each.stdout for each in (drafted, completed))
     spec = TaskSpec.parse((tmp_path / "task" / "task.json").read_bytes())
     assert isinstance(spec.data, ChoicesData)
     assert (spec.data.labels, spec.data.template) == (("no", "yes"), "plain")

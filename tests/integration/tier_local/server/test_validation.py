@@ -127,7 +127,7 @@ def test_a_private_task_pays_for_two_validations(private: DraftedTask, tmp_path:
     assert first.test.risks != second.test.risks
     assert 0 < first.test.noise_variance < task.spec.privacy.validation_noise_multiplier**2 + 0.1
     assert decode_refusal_rule(site.request(task, "validate")) is Rule.PRIVACY_BUDGET
-    decode_success(site.request(task, "evaluate"))
+    decode_success(site.request(task, "train"))
     assert 7.5 < compute_epsilon(task.spec.privacy, Usage(statistics=2, validate=2)) <= 8
 
 
