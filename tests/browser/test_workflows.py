@@ -196,7 +196,7 @@ def test_an_admin_drafts_a_task(consortium: Consortium, admin: Page) -> None:
     expect_text(admin, message("terms-draw", rounds=5, proposers=4, voters=4))
     consortium.council_signs(admin)
     follow(admin, "View task")
-    expect_text(admin, message("summary-task-waiting", n=3))
+    expect_text(admin, message("summary-task-waiting", n=2))
     terms = consortium.scripted.views.task(1).terms
     spec = consortium.scripted.specs[1] = TaskSpec.parse(
         consortium.scripted.artifacts.path(terms.spec_digest).read_bytes()
