@@ -64,7 +64,7 @@ _MAX_TASKS = (1 << 64) - 1
 _MAX_LOG_DATA_BYTES = 64 << 10
 _MAX_TOPICS = 4
 _RECHECKED_BLOCKS = 100
-"""How many blocks are checked for omitted logs at a time."""
+"""The batch size, in blocks, of the check for omitted logs."""
 
 
 def open_rpc(endpoint: str | Endpoint, chain_id: int | None) -> Rpc:

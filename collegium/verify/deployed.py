@@ -108,7 +108,7 @@ def describe_wrong_contracts(endpoint: str | Endpoint, deployment: Deployment) -
     return None
 
 
-def is_code_of(contract: abi.ContractName, code: bytes) -> bool:
+def matches_bytecode(contract: abi.ContractName, code: bytes) -> bool:
     """Return whether code is that of a committed contract, whatever its immutables and libraries are."""
     try:
         _check_code(contract, code, Comparison())

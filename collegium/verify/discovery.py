@@ -19,7 +19,7 @@ from collegium.common.chain.logs import iter_log_ranges, parse_position
 from collegium.common.chain.transactions import compute_contract_address
 from collegium.common.chain.values import parse_array, parse_bytes, parse_object, parse_quantity
 from collegium.verify.chain_source import open_rpc
-from collegium.verify.deployed import is_code_of
+from collegium.verify.deployed import matches_bytecode
 from collegium.verify.endpoints import tag_errors
 from collegium.verify.errors import VerificationError
 from collegium.verify.gaps import REMEDY, retry_missing
@@ -65,7 +65,7 @@ def find_deployment(rpc_urls: Sequence[str], council: str) -> Deployment:
 
 
 def _read_deployment(rpc: Rpc, council: str) -> Deployment:
-    if not is_code_of("Council", *_fetch_codes(rpc, [council])):
+    if not matches_bytecode("Council", *_fetch_codes(rpc, [council])):
         raise VerificationError(f"the RPC endpoint shows no Council contract at {council} {_NO_MATCH}")
     founding = retry_missing(lambda: _find_founding(rpc, council))
     addresses = {"council": council} | _find_contracts(rpc, founding)
@@ -74,7 +74,7 @@ def _read_deployment(rpc: Rpc, council: str) -> Deployment:
             raise VerificationError(f"the council's deployer created no {name} contract {_NO_MATCH}")
     randomness = _call(rpc, str, "Rounds", addresses["rounds"], "randomness")
     (code,) = _fetch_codes(rpc, [randomness])
-    is_custom = not is_code_of("BlockhashRandomness", code)
+    is_custom = not matches_bytecode("BlockhashRandomness", code)
     return Deployment.model_validate(
         {
             **addresses,
@@ -111,7 +111,7 @@ def _find_contracts(rpc: Rpc, founding: _Founding) -> dict[str, str]:
     addresses = [compute_contract_address(founding.deployer, nonce) for nonce in nonces]
     found: dict[str, str] = {}
     for address, code in zip(addresses, _fetch_codes(rpc, addresses), strict=True):
-        name = next((name for name in _CONTRACTS if is_code_of(name, code)), None)
+        name = next((name for name in _CONTRACTS if matches_bytecode(name, code)), None)
         if name == "Council":
             break
         if name is not None:

@@ -25,7 +25,7 @@ from orchestrator.worker.reconciler.service import queue_call
 from orchestrator.worker.waits import HOSPITAL_PHASES, RoundPrerequisites, find_reported_cause
 
 MIN_ABSENCE_S = 25
-"""How long a network must be absent before an early end is announced.
+"""The minimum absence of a network before an early end is announced.
 
 Noticing that a node is off takes up to 32 s more. Flower's heartbeats are up to 22.5 s apart. If the hub's
 own link fails, all nodes thus go offline first. It also takes three of a node's reports in a row.

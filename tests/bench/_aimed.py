@@ -110,14 +110,14 @@ class _Poisoner:
         update = {name: (1e-3 * torch.randn_like(each)).requires_grad_() for name, each in parent.items()}
         optimizer = torch.optim.Adam(update.values(), lr=float(length) / 100)
         max_loss = _raise_loss(self.probes(parent), self.probes.labels) + _MARGIN * self.tolerance_nats
-        worst, most_harm = parent, -torch.inf
+        worst, max_harm = parent, -torch.inf
         for _ in range(_STEPS):
             weights = {name: each + update[name] for name, each in parent.items()}
             harm = self.harm(self.own(weights), self.own.labels)
             scored = {name: each + step * update[name] for name, each in parent.items()}
             excess = _raise_loss(self.probes(scored), self.probes.labels) - max_loss
-            if excess <= 0 and harm > most_harm:
-                worst, most_harm = {name: each.detach() for name, each in weights.items()}, harm.item()
+            if excess <= 0 and harm > max_harm:
+                worst, max_harm = {name: each.detach() for name, each in weights.items()}, harm.item()
             optimizer.zero_grad()
             (10 * excess.relu() - harm).backward()
             optimizer.step()

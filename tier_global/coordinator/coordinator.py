@@ -51,7 +51,7 @@ from tier_global.rounds.stages import STAGE_PHASES, Stage
 TICK_S = 0.1
 """Minimum time between two ticks."""
 REPLY_WAIT_S = 2
-"""How long to wait for a node's reply or the hub's event between two ticks. Retries can be this late."""
+"""The timeout for a node's reply or the hub's event between two ticks. Retries can be this late."""
 WORK_WAIT_S = 10
 """The same timeout while every awaited node has its request, so that there is nothing to retry."""
 HUB_TIMEOUT_S = 120.0
