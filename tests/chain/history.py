@@ -77,6 +77,8 @@ def build_history(anvil: Anvil, folder: Path) -> ChainHistory:
 
     consortium.execute_action(SetPayWeight(group=5, weight_percent=250))
     final = consortium.play_round(task)
+    # Whatever the later draws cost group 5, it then keeps points to claim.
+    consortium.execute_action(SetPayWeight(group=5, weight_percent=25))
     consortium.execute_action(WithholdPoints(task=task, group=3, reason=SolidityString("sent only noise")))
     faulty = _faulty_round(consortium, task)
     consortium.deposit(task, late)

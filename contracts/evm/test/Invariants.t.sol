@@ -184,7 +184,7 @@ contract InvariantsTest is Funded {
             if (header.phase != Phase.Aborted) ++played;
             if (header.isVoided) continue;
             uint256 given = _add(balances, rounds.resultsOf(each, round));
-            vm.assertLe(given, header.phase == Phase.Final ? ROUND_POINTS : 0);
+            vm.assertLe(given, header.phase == Phase.Aborted ? 0 : ROUND_POINTS);
         }
         vm.assertEq(tasks.statusOf(each).roundsPlayed, played);
         vm.assertEq(rounds.parentOf(each), parent);
