@@ -43,6 +43,7 @@ _METRICS = {
     "prevalence": "Prevalence",
     "recall": "Recall",
     "rmse": "RMSE",
+    "truncated": "Reached the token limit",
     "valid_json": "Valid JSON",
 }
 

@@ -1,6 +1,7 @@
 """The data section of a task spec: the kind of task, and how records become examples."""
 
 import json
+import re
 from abc import abstractmethod
 from collections.abc import Mapping
 from operator import not_
@@ -23,6 +24,7 @@ from contracts.sanitize import quote, quote_all
 from contracts.spec_model import SpecModel
 from contracts.task.dictionary import MAX_GROUPS, MAX_SUBGROUP_COLUMNS, Column, Subgroup
 from contracts.task.dictionary import ShortName as ShortName
+from contracts.task.images import ImageSettings
 from contracts.task.tags import BUILTIN_TAGS, Tags, get_tags
 
 KindName = Annotated[str, StringConstraints(pattern=r"^[a-z0-9][a-z0-9_.\-]{0,63}$")]
@@ -46,6 +48,10 @@ TrainerRole = Literal[
 
 LANGUAGE_KINDS = ("chat", "choices", "text")
 EXTRACTION_METRICS = ("f1", "valid_json", "precision", "recall", "exact_match")
+FACT_METRICS = ("f1", "precision", "recall")
+"""The extraction metrics that are also reported for each field, as in ``dose.f1``."""
+MAX_JSON_FIELDS = 100
+JSON_FIELD_PATTERN = r"[^\x00-\x1f]{1,80}"
 TEST_SHARES = (0.1, 0.2, 0.3, 0.4, 0.5)
 """Whole tenths, so that the test parts of two tasks cannot differ by a chosen few patients."""
 
@@ -120,6 +126,7 @@ class _LanguageData(_Data):
         too_long: ``skip`` drops longer records. ``cut`` truncates the end of the prompt text (``choices``) or
             of the completion (``chat``). ``split`` learns all of a note or conversation, in windows.
         trainer_roles: The columns that a plugin's trainer gets instead of messages, each with its role.
+        image: If set, each record has one image, which precedes its first prompt.
     """
 
     template: Literal["model", "plain"] = "model"
@@ -127,6 +134,7 @@ class _LanguageData(_Data):
     max_tokens: Annotated[int, Field(ge=2, le=1 << 20)]
     too_long: Literal["skip", "cut", "split"] = "skip"
     trainer_roles: dict[ShortName, TrainerRole] = Field(default={}, max_length=64)
+    image: ImageSettings | None = Field(None, exclude_if=not_)
     columns: ClassVar[tuple[str, ...]] = ()
     outcomes: ClassVar[tuple[str, ...]] = ()
     event: ClassVar[None] = None
@@ -136,10 +144,18 @@ class _LanguageData(_Data):
 
     def _describe_records(self) -> list[tuple[str, str]]:
         rows = [] if self.system is None else [("System text", quote(self.system))]
+        if self.image:
+            rows.append(("Images", f"one in each record, {self.image.model_dump_json(exclude_none=True)}"))
         if self.trainer_roles:
             rows.append(("Trainer reads", ", ".join(sorted(set(self.trainer_roles.values())))))
         too_long = {"skip": "left out", "cut": "truncated", "split": "read whole, in windows"}[self.too_long]
         return [*rows, ("Records", f"up to {self.max_tokens} tokens each; longer ones are {too_long}")]
+
+    @model_validator(mode="after")
+    def _check_image(self) -> Self:
+        if self.image and self.template == "plain":
+            raise ValueError("images need the model's chat template, and a task of the kind chat or choices")
+        return self
 
 
 class ChatData(_LanguageData):
@@ -182,6 +198,13 @@ class ChatData(_LanguageData):
         if self.json_schema is not None and self.multi_label:
             raise ValueError(
                 "a completion is either JSON or a set of labels: remove json_schema or multi_label"
+            )
+        fields = list_json_fields(self.json_schema or {})
+        if len(fields) > MAX_JSON_FIELDS or not all(
+            re.fullmatch(JSON_FIELD_PATTERN, each) for each in fields
+        ):
+            raise ValueError(
+                f"json_schema may have {MAX_JSON_FIELDS} top-level properties of 1 to 80 characters"
             )
         # Raises `ValueError` for numbers that have no canonical form, and so no digest.
         rfc8785.dumps(self.json_schema)
@@ -287,6 +310,7 @@ class ModuleData(_Data):
     template: ClassVar[None] = None
     max_tokens: ClassVar[None] = None
     trainer_roles: ClassVar[None] = None
+    image: ClassVar[None] = None
     # The same shapes can stand for other columns, scales or labels.
     layout_keys = ("kind", "inputs", "target", "event", "labels", "options", "dictionary")
 
@@ -429,8 +453,9 @@ def list_metrics(data: Data) -> tuple[str, ...]:
     """Return the sums that a validation reports, the main one first. A plugin's kind may add its own."""
     if data.labels:
         return ("auroc",) if predicts_risk(data) else ("accuracy", "loss_nats")
-    if get_json_schema(data) is not None:
-        return (*EXTRACTION_METRICS, "loss_nats")
+    if (schema := get_json_schema(data)) is not None:
+        by_field = (f"{field}.{name}" for field in list_json_fields(schema) for name in FACT_METRICS)
+        return (*EXTRACTION_METRICS, "truncated", *by_field, "loss_nats")
     label_sets = ("f1",) if isinstance(data, ChatData) and data.multi_label else ()
     return (*label_sets, *data.tags.metrics, "loss_nats")
 
@@ -447,6 +472,11 @@ def get_label_shares(data: Data) -> tuple[float, ...] | None:
 def get_json_schema(data: Data) -> dict[str, JsonValue] | None:
     """Return the schema of a task's completions, or None if they are not JSON."""
     return data.json_schema if isinstance(data, ChatData) else None
+
+
+def list_json_fields(schema: Mapping[str, JsonValue]) -> list[str]:
+    """Return the sorted names of a schema's top-level properties."""
+    return sorted(fields) if isinstance(fields := schema.get("properties"), dict) else []
 
 
 def uses_reasoning(data: Data) -> bool:

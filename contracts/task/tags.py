@@ -50,7 +50,10 @@ _TABULAR = replace(_SMALL_MLP, is_tabular=True)
 _CAUSAL_LM = Tags(generates_text=True, stores_deltas=True, peft_task_type="CAUSAL_LM")
 BUILTIN_TAGS: Mapping[str, Tags] = {
     "chat": replace(
-        _CAUSAL_LM, record_format="conversation", learns_free_text=True, metrics=("chrf", "exact_match")
+        _CAUSAL_LM,
+        record_format="conversation",
+        learns_free_text=True,
+        metrics=("chrf", "exact_match", "truncated"),
     ),
     "choices": replace(_CAUSAL_LM, record_format="labelled-text"),
     "text": replace(_CAUSAL_LM, record_format="note", learns_free_text=True),

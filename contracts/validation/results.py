@@ -26,7 +26,7 @@ from contracts.validation.statistics import (
 VALIDATION_FILE = "validation.json"
 """Holds a `Validation` in the folder of a run, or of a download from a hub."""
 
-_LIMITS = {"c_index": 1, "accuracy": 1, "chrf": 100} | dict.fromkeys(EXTRACTION_METRICS, 1)
+_LIMITS = {"c_index": 1, "accuracy": 1, "truncated": 1, "chrf": 100} | dict.fromkeys(EXTRACTION_METRICS, 1)
 _RANKS = {"c_index": -3, "accuracy": -3, "f1": -3, "mse": -2, "valid_json": -2, "chrf": -1, "loss_nats": 1}
 """Sorts the metrics by importance. Others have the rank 0."""
 _MAX_PRINTED_METRICS = 5
@@ -176,7 +176,7 @@ class Validation(ResponseModel):
 
     def __str__(self) -> str:
         metrics = list(self.overall.metrics)[:_MAX_PRINTED_METRICS]
-        rows, mark = [["", "test patients", *metrics]], "~" if self.has_noise else ""
+        rows, mark = [["", "test patients", *map(sanitize_line, metrics)]], "~" if self.has_noise else ""
         for name, result in self._list_cohorts():
             values = (
                 f"{mark}{result.metrics[each]:.3f}" if each in result.metrics else "-" for each in metrics
@@ -213,15 +213,20 @@ class Validation(ResponseModel):
             yield "-: too few patients or events for a value of its own; they count in the overall ones"
 
 
+def _rank(name: str) -> tuple[bool, int, str]:
+    """Put the metrics of single JSON fields last."""
+    return "." in name, _RANKS.get(name, 0), name
+
+
 def _divide_sums(cohort: CohortStatistics, withheld: Collection[str]) -> Iterator[tuple[str, Estimate]]:
-    for name in sorted(cohort.metrics.keys() - withheld, key=lambda name: (_RANKS.get(name, 0), name)):
+    for name in sorted(cohort.metrics.keys() - withheld, key=_rank):
         if estimate := _divide(name, cohort.metrics[name], cohort.design_effect):
             yield "rmse" if name == "mse" else name, estimate
 
 
 def _divide(name: str, sums: MetricSums, design_effect: float) -> Estimate | None:
     """Return a ratio with Fieller's interval; None if the sums leave it without a possible value."""
-    size, limit = sums.denominator, _LIMITS.get(name, math.inf)
+    size, limit = sums.denominator, _LIMITS.get(name.rpartition(".")[2], math.inf)
     if size < 1 + Z_95 * math.sqrt(sums.denominator_variance) or (sums.numerator < 0 and limit == math.inf):
         return None
     constant, linear, quadratic = sums.numerator_variance, 0.0, sums.denominator_variance

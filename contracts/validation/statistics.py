@@ -15,19 +15,27 @@ from pydantic import BaseModel, ConfigDict, Field, model_validator
 from contracts.api.base import Name, StrictInteger
 from contracts.api.statistics import DatasetStatistics
 from contracts.digests import Digest
-from contracts.task.data import Data, get_label_shares, predicts_risk
+from contracts.task.data import (
+    FACT_METRICS,
+    JSON_FIELD_PATTERN,
+    MAX_JSON_FIELDS,
+    Data,
+    get_label_shares,
+    predicts_risk,
+)
 
 MAX_LOG_ODDS = 16.0
 MAX_RISK_BINS = 200
 LOG_ODDS_DECIMALS = 2
 MAX_GENERATED = 32
 """The records of a site for which a language model writes a completion."""
+_MAX_METRICS = 20 + MAX_JSON_FIELDS * len(FACT_METRICS)
 _PRIVATE_EDGES = (-6, -4, -3, -2.2, -1.5, -0.9, -0.3, 0.3, 0.9, 1.5, 2.2, 3, 4, 6)
 """In log odds, around the task's public prevalence. The outer bins also take what lies beyond them."""
 _WIDE_EDGES = (-10, -8, -6.5, -5.2, *_PRIVATE_EDGES[1:-1], 5.2, 6.5, 8, 10)
 """For a task that states no prevalence, so that either label may be rare."""
 
-MetricName = Annotated[str, Field(pattern=r"^[a-z][a-z0-9_]{0,39}$")]
+MetricName = Annotated[str, Field(pattern=rf"^({JSON_FIELD_PATTERN}\.)?[a-z][a-z0-9_]{{0,39}}$")]
 Absence = Literal["no reply", "failed", "refused"]
 """Why a hospital is missing from a validation."""
 
@@ -87,7 +95,7 @@ class CohortStatistics(_Report):
     records: _Count = 0
     record_pairs: _Count = 0
     risks: Annotated[tuple[RiskBin, ...], Field(max_length=MAX_RISK_BINS, fail_fast=True)] = ()
-    metrics: Annotated[dict[MetricName, MetricSums], Field(max_length=20), _CLOSED] = {}
+    metrics: Annotated[dict[MetricName, MetricSums], Field(max_length=_MAX_METRICS), _CLOSED] = {}
     noise_variance: _Variance = 0.0
 
     @classmethod

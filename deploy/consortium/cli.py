@@ -1,13 +1,15 @@
 """The `collegium simulate` command."""
 
 import json
+import tomllib
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
 from collegium.common.cli.output import CommandGroup, CommandResult
 from contracts.protocol.terms import parse_term_assignments
+from contracts.task.defaults import merge_settings
 from contracts.task.proposal import get_proposal_format
 from deploy.consortium import simulation
 from tier_local.cli.common import CacheOption, MappingOption, TaskArgument, translate_local_errors
@@ -28,6 +30,12 @@ def simulate(
     out: Annotated[Path | None, typer.Option(help="New folder for the run. Default: run, run-2, …")] = None,
     rounds: Annotated[int | None, typer.Option(help="Default: as in the task.")] = None,
     seed: Annotated[int | None, typer.Option(help="Default: as in the task.")] = None,
+    changes: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--set", metavar="KEY=VALUE", help="Change a setting for this run: training.steps=8. Repeatable."
+        ),
+    ] = None,
     external: Annotated[
         list[Path] | None, typer.Option(help="Data file of hospitals that only validate. Repeatable.")
     ] = None,
@@ -96,7 +104,7 @@ def simulate(
     if columns.keys() - {"site", "network"} or not all(columns.values()):
         raise InvalidInputError("--column: expected site=NAME or network=NAME; the task names the others")
     run = simulation.simulate(
-        Task.load(task, model_cache),
+        Task.load(task, model_cache).update(**_parse_settings(changes)),
         data[0] if len(data) == 1 else data,
         site_column=columns.get("site"),
         network_column=columns.get("network"),
@@ -142,6 +150,20 @@ def simulate(
         f"wrote {run.folder}; to compare its models, run: collegium evaluate {run.folder} TEST_DATA{cache}",
     ]
     return CommandResult(report, "\n".join(lines))
+
+
+def _parse_settings(assignments: list[str] | None) -> dict[str, Any]:
+    """Return nested settings for dotted keys. A value is read as in the task's file, or else as a text."""
+    settings: dict[str, Any] = {}
+    for key, text in parse_assignments(assignments, "--set").items():
+        try:
+            (value,) = tomllib.loads(f"value = {text}").values()
+        except ValueError:
+            value = text
+        for name in reversed(key.split(".")):
+            value = {name: value}
+        settings = merge_settings(settings, value)
+    return settings
 
 
 def _parse_policy_change(assignment: str) -> tuple[str, object]:

@@ -11,6 +11,7 @@ import typer
 
 from collegium.common.cli.output import CommandGroup, CommandResult, print_status
 from contracts.protocol.terms import DEFAULT_ROUNDS
+from contracts.task.base_model import Precision
 from tier_local.cli.common import (
     CacheOption,
     ColumnOption,
@@ -37,11 +38,18 @@ def draft(
     column: ColumnOption = None,
     rounds: Annotated[int, typer.Option(min=1, help="Rounds to train for.")] = DEFAULT_ROUNDS,
     out: Annotated[Path, typer.Option(help="New .toml file for the draft.")] = Path("task.toml"),
+    system: Annotated[
+        str | None, typer.Option(help="A language model's instruction, such as 'Summarize the question.'")
+    ] = None,
+    precision: Annotated[
+        Precision | None, typer.Option(help="That of the base model's weights. Default: by its size.")
+    ] = None,
     option: Annotated[
         list[str] | None,
         typer.Option(
             metavar="NAME=VALUE",
-            help="Set an option of --kind, or a language model's max_tokens or too_long. Repeatable.",
+            help="Set an option of --kind, or a language model's max_tokens, too_long, image_size or "
+            "window. Repeatable.",
         ),
     ] = None,
     dictionary: Annotated[
@@ -139,6 +147,8 @@ def draft(
         model,
         kind=kind,
         rounds=rounds,
+        system=system,
+        precision=precision,
         options={key: parse_cell(value) for key, value in parse_assignments(option, "--option").items()},
         dictionary=dictionary,
         positive_label=positive_label,

@@ -612,6 +612,7 @@ metric-oe_ratio = Beobachtet ÷ erwartet
 metric-precision = Präzision
 metric-prevalence = Prävalenz
 metric-recall = Sensitivität
+metric-truncated = Token-Limit erreicht
 metric-valid_json = Gültiges JSON
 metric-hint-c_index = Zufall ist 0,5
 metric-hint-brier = niedriger ist besser

@@ -612,6 +612,7 @@ metric-oe_ratio = Observed ÷ expected
 metric-precision = Precision
 metric-prevalence = Prevalence
 metric-recall = Recall
+metric-truncated = Reached the token limit
 metric-valid_json = Valid JSON
 metric-hint-c_index = chance is 0.5
 metric-hint-brier = lower is better

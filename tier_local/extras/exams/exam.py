@@ -54,7 +54,7 @@ class MedicalExam(CausalLm):
     def encode_record(self, record: Record) -> tuple[Example, int] | None:
         """Tokenize a question, if it leaves room for a completion in both kinds of prompt."""
         example = self.encoder.encode_untruncated(record)
-        longest = max(example.length, len(self._encode_for_leaderboard(record)))
+        longest = max(example.length, self._encode_for_leaderboard(record).length)
         return (example, 0) if longest + _COMPLETION_TOKENS <= self.data.max_tokens else None
 
     def infer(
@@ -67,10 +67,10 @@ class MedicalExam(CausalLm):
     ) -> Inference:
         """Answer every question both ways. The outputs, `(N, 2)`, are indices of options; -1 is none."""
         scored, labels = super().infer(model, adapter, test, num_generated, progress), self.data.labels
-        lengths = [self._count_tokens(text.reference) for text in scored.texts]
+        lengths = [len(self.tokenizer.tokenize(text.reference)) for text in scored.texts]
         limits = [lengths[index - index % LEADERBOARD_BATCH_SIZE] for index in range(len(lengths))]
         prompts = list(map(self._encode_for_leaderboard, test.records))
-        completions = self._complete(model, adapter, prompts, limits, progress)
+        completions = self._complete(model, adapter, prompts, progress, limits)
         answers = [parse_leaderboard_completion(each, labels) for each in completions]
         generated_N = [-1 if answer is None else labels.index(answer) for answer in answers]
         return replace(
@@ -85,6 +85,6 @@ class MedicalExam(CausalLm):
         """Return the accuracy of each way."""
         return dict(zip(self.proportions, (outputs == targets[:, None]).mean(axis=0), strict=True))
 
-    def _encode_for_leaderboard(self, record: Record) -> NDArray[np.int32]:
+    def _encode_for_leaderboard(self, record: Record) -> Example:
         prompt = format_leaderboard_prompt(record)
-        return np.array(self.tokenizer(prompt).input_ids, dtype=np.int32)
+        return Example.from_prompt(np.array(self.tokenizer(prompt).input_ids, dtype=np.int32))

@@ -24,10 +24,11 @@ from torch import Tensor, nn
 from collegium.common.system.files import atomic_write
 from contracts.task.adapter import Adapter
 from contracts.task.data import ModuleData
+from contracts.task.images import MIN_IMAGE_SIZE, PixelScale
 from tier_local.common.errors import InvalidInputError
-from tier_local.learning.data.disclosure import MIN_PATIENTS, find_shared_maximum
-from tier_local.learning.data.image_scale import apply_scale, parse_scale
-from tier_local.learning.data.pixels import IntensityWindow, Pixels, PixelScale
+from tier_local.learning.data.disclosure import find_shared_maximum
+from tier_local.learning.data.image_scale import apply_scale, describe_scale, parse_scale, propose_size
+from tier_local.learning.data.pixels import Pixels
 from tier_local.learning.data.records import InvalidRecordError
 from tier_local.learning.kinds.base import ExportOptions
 from tier_local.learning.kinds.export_check import ExportMismatchError
@@ -44,25 +45,14 @@ logits = model(**processor(image, return_tensors="pt")).logits  # with `image` o
 probabilities = logits.softmax(dim=-1)"""
 IMAGE_COLUMNS = ("image", "pixels", "img", "dicom", "image_path")
 _INPUT_COLUMNS = (*IMAGE_COLUMNS, "file_name", "file_path", "path", "file")
-_READ_DICOM = """```python
-import numpy as np
-import pydicom
-from PIL import Image
-
-file = pydicom.dcmread(path)
-values = pydicom.pixels.apply_modality_lut(file.pixel_array, file)
-center, width = {window}
-image = Image.fromarray((255 * ((values - center) / width + 0.5).clip(0, 1)).round().astype(np.uint8))
-```"""
-_MIN_SIZE, _MAX_SCRATCH_SIZE, _PRETRAINED_SIZE, _MAX_SIZE = 8, 64, 224, 512
-_SIZE_STEP = 8
+_MAX_SCRATCH_SIZE, _PRETRAINED_SIZE, _MAX_SIZE = 64, 224, 512
 _BRIGHTNESS_BINS = Bins([0.2, 0.4, 0.6, 0.8])
 
 
 class ImageOptions(PixelScale):
     """Also the side of the square to which images are resized, and 1 for grey or 3 for colour."""
 
-    image_size: Annotated[int, Field(ge=_MIN_SIZE, le=_MAX_SIZE)]
+    image_size: Annotated[int, Field(ge=MIN_IMAGE_SIZE, le=_MAX_SIZE)]
     channels: Literal[1, 3]
 
 
@@ -113,11 +103,8 @@ class ImageClassification(Classifier[ImageOptions]):
                 values = Pixels.decode(data.inputs[0], row[data.inputs[0]]).values
                 sizes.append(max(values.shape[:2]))
                 channels.append(1 if values.ndim == 2 else 3)
-        if sizes.count(size := int(find_shared_maximum(sizes))) < MIN_PATIENTS:
-            # The exact size may be that of one patient's image.
-            size -= size % _SIZE_STEP
         return {
-            "image_size": min(max(size, _MIN_SIZE), _MAX_SCRATCH_SIZE),
+            "image_size": propose_size(sizes, _MAX_SCRATCH_SIZE),
             "channels": max(find_shared_maximum(channels), 1),
         }
 
@@ -193,18 +180,7 @@ class ImageClassification(Classifier[ImageOptions]):
 
     def describe_preprocessing(self) -> str:
         """Return the modality, and the code that applies the window."""
-        scale = self._scale
-        text = f"The model is for images of the modality {scale.modality}. " if scale.modality else ""
-        if isinstance(scale.window, IntensityWindow):
-            text += f"Before resizing, apply the window of {scale.window} {scale.unit or ''}".strip()
-            window = f"{scale.window.center}, {scale.window.width}"
-        elif scale.window:
-            text += "Before resizing an image with more than 8 bits, apply its own first window"
-            window = "np.ravel(file.WindowCenter)[0], np.ravel(file.WindowWidth)[0]"
-        else:
-            return f"{text}Images must have 8 bits per channel."
-        code = _READ_DICOM.format(window=window)
-        return f"{text}. `collegium predict` does that itself. For a `MONOCHROME2` DICOM file:\n\n{code}"
+        return describe_scale(self._scale)
 
     def load_export(self, options: ExportOptions, folder: Path) -> nn.Module:
         """Compare a pretrained model's processor with the trainer's preprocessing, and load the model."""

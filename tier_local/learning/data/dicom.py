@@ -18,8 +18,9 @@ from pydicom.pixels.decoders.base import get_decoder
 from pydicom.pixels.processing import apply_color_lut, apply_modality_lut
 from pydicom.pixels.utils import pixel_array
 
+from contracts.task.images import IntensityWindow, Modality, PixelScale
 from tier_local.learning.data.image_files import MAX_FILE_BYTES
-from tier_local.learning.data.pixels import MAX_PIXELS, IntensityWindow, Modality, Pixels, PixelScale
+from tier_local.learning.data.pixels import MAX_PIXELS, Pixels
 from tier_local.learning.data.records import InvalidRecordError
 
 _PLACEHOLDER_ID = re.compile(r"anon(ymous|ymi[sz]ed)?|unknown|none|removed", re.IGNORECASE)

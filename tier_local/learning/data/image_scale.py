@@ -10,27 +10,40 @@ from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
+from PIL import Image
 from pydantic import ValidationError
 
 from contracts.sanitize import describe_validation_error
 from contracts.task.dictionary import Column
+from contracts.task.images import MIN_IMAGE_SIZE, ImageSettings, IntensityWindow, PixelScale
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.dictionary import CellReader, Finding
 from tier_local.learning.data.disclosure import MIN_PATIENTS, find_shared_maximum
 from tier_local.learning.data.mapping import ColumnMapping
-from tier_local.learning.data.pixels import IntensityWindow, Pixels, PixelScale
+from tier_local.learning.data.pixels import Pixels
 from tier_local.learning.data.records import InvalidRecordError, sample_evenly
 
 IMAGE_KINDS = ("image-classification", "script-images")
 _RADIOGRAPHS = {"CR", "DX", "RG"}
 _AIR_HU = -1000
 _SAMPLE_IMAGES = 200
+_SIZE_STEP = 8
 _MIN_VISIBLE = 0.005
 """An image is blank unless this share of its pixels is neither black nor white."""
 _NEARLY_BLACK = 16
 """The brightest grey of 12-bit values in a window for 16 bits."""
 _CONVERSION_KEYS = {"unit", "factor", "offset"}
 _CHOOSE = """--option 'window={"center": C, "width": W}'"""
+_READ_DICOM = """```python
+import numpy as np
+import pydicom
+from PIL import Image
+
+file = pydicom.dcmread(path)
+values = pydicom.pixels.apply_modality_lut(file.pixel_array, file)
+center, width = {window}
+image = Image.fromarray((255 * ((values - center) / width + 0.5).clip(0, 1)).round().astype(np.uint8))
+```"""
 
 
 def parse_scale(options: Mapping[str, Any]) -> PixelScale:
@@ -52,6 +65,40 @@ def apply_scale(column: str, pixels: Pixels, task: PixelScale) -> NDArray[np.uin
         if pixels.needs_window and isinstance(window, IntensityWindow)
         else pixels.values
     )
+
+
+def describe_scale(scale: PixelScale) -> str:
+    """Return Markdown for a model card: the modality, and the code that applies the window."""
+    text = f"The model is for images of the modality {scale.modality}. " if scale.modality else ""
+    if isinstance(scale.window, IntensityWindow):
+        text += f"Before resizing, apply the window of {scale.window} {scale.unit or ''}".strip()
+        window = f"{scale.window.center}, {scale.window.width}"
+    elif scale.window:
+        text += "Before resizing an image with more than 8 bits, apply its own first window"
+        window = "np.ravel(file.WindowCenter)[0], np.ravel(file.WindowWidth)[0]"
+    else:
+        return f"{text}Images must have 8 bits per channel."
+    code = _READ_DICOM.format(window=window)
+    return f"{text}. `collegium predict` does that itself. For a `MONOCHROME2` DICOM file:\n\n{code}"
+
+
+def store_image(file: str, task: ImageSettings) -> str:
+    """Window and resize an image file in base64, and return it as a PNG without the original's metadata.
+
+    Raises:
+        InvalidRecordError: It is no image, or contradicts the task.
+    """
+    image = Image.fromarray(apply_scale("image", Pixels.decode("image", file), task))
+    resized = image.resize((task.image_size, task.image_size), Image.Resampling.BILINEAR)
+    return Pixels(np.asarray(resized), task.scale).encode()
+
+
+def load_image(stored: str, task: ImageSettings) -> Image.Image:
+    """Return the result of `store_image` in RGB. Raises `InvalidRecordError` if it was for another task."""
+    image = Image.fromarray(apply_scale("image", Pixels.decode("image", stored), task))
+    if image.size != (task.image_size, task.image_size):
+        raise InvalidRecordError("image", "was stored in another size; register the original files again")
+    return image.convert("RGB")
 
 
 def _compare(pixels: Pixels, task: PixelScale) -> Finding | None:
@@ -171,6 +218,14 @@ def propose_scale(
     if blank := findings.count(Finding.BLANK):
         doubt(f"{blank} of {len(findings)} images are nearly all black or white; pass {_CHOOSE}")
     return options | dict(given)
+
+
+def propose_size(sizes: Sequence[int], limit: int) -> int:
+    """Return the side of a square that enlarges few images, given the longer side of each patient's."""
+    if sizes.count(size := int(find_shared_maximum(sizes))) < MIN_PATIENTS:
+        # The exact size may be that of one patient's image.
+        size -= size % _SIZE_STEP
+    return min(max(size, MIN_IMAGE_SIZE), limit)
 
 
 def _keep_range(pixels: Pixels) -> Pixels:

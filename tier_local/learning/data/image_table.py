@@ -36,6 +36,9 @@ class ImageTable(RowFile):
     def complete(self, fields: Mapping[str, Any]) -> dict[str, Any]:
         """Return the fields of one of the source's rows as `rows` does."""
         cell = get_nested(fields, self.column)
+        if isinstance(cell, list) and len(cell) == 1 and isinstance(cell[0], str | bytes | dict):
+            # TRL's column `images`.
+            (cell,) = cell
         if isinstance(cell, dict):
             # The layout of Hugging Face's Parquet files.
             cell = cell.get("bytes") or cell.get("path")

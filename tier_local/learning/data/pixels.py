@@ -6,63 +6,21 @@ import math
 import re
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, Literal, Self
+from typing import Any, Self
 
 import numpy as np
 from numpy.typing import NDArray
 from PIL import Image, ImageOps
 from PIL.PngImagePlugin import PngInfo
-from pydantic import PositiveFloat, ValidationError
+from pydantic import ValidationError
 
-from contracts.spec_model import SpecModel
+from contracts.task.images import PixelScale
 from tier_local.learning.data.cells import parse_cell
 from tier_local.learning.data.records import InvalidRecordError
 
 MAX_PIXELS = 8192 * 8192
 _FORMATS = ("PNG", "JPEG", "TIFF", "BMP", "WEBP")
 _PNG_KEY, _TIFF_TAG = "collegium", 65000
-
-# fmt: off
-Modality = Literal[
-    "BMD", "CR", "CT", "DMS", "DX", "ES", "GM", "IO", "IVOCT", "IVUS", "MG", "MR", "NM", "OCT", "OP", "OPT",
-    "PT", "PX", "RF", "RG", "RTDOSE", "RTIMAGE", "SEG", "SM", "TG", "US", "XA", "XC",
-]
-# fmt: on
-"""DICOM's codes for kinds of images. It is a fixed list, so that no free text of a file is kept."""
-
-
-class IntensityWindow(SpecModel):
-    """The range of values that is shown from black to white."""
-
-    center: float
-    width: PositiveFloat
-
-    def __str__(self) -> str:
-        return f"{self.low:g} to {self.low + self.width:g}"
-
-    @property
-    def low(self) -> float:
-        """The highest value that is black."""
-        return self.center - self.width / 2
-
-    def apply(self, values: NDArray[Any]) -> NDArray[np.uint8]:
-        """Return grey levels from 0 to 255, by DICOM's function `LINEAR_EXACT`."""
-        grey: NDArray[np.uint8] = (255 * ((values - self.low) / self.width).clip(0, 1)).round().astype("u1")
-        return grey
-
-
-class PixelScale(SpecModel):
-    """The meaning of an image's values, as a file states it or a task declares it.
-
-    Attributes:
-        modality: DICOM's code for the kind of image.
-        unit: `HU` for Hounsfield units; None for the scanner's own.
-        window: The values to show. In a task, `header` stands for each DICOM file's own window.
-    """
-
-    modality: Modality | None = None
-    unit: Literal["HU"] | None = None
-    window: IntensityWindow | Literal["header"] | None = None
 
 
 @dataclass(frozen=True)

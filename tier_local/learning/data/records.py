@@ -3,7 +3,7 @@
 A line is `{"text": …, "label": …}` in a classification task. In a chat task it is `{"messages": [{"role": …,
 "content": …}, …]}`, plus `stratum` if the task has strata. In a text task it is `{"text": …}`. In other kinds
 of task it is `{"fields": {COLUMN: …, …}}`. Any line may have a `patient`, and `trainer_columns` if the task
-has `trainer_roles`. `collegium check` converts other formats to these.
+has `trainer_roles`, and `image` if it reads images. `collegium check` converts other formats to these.
 
 Errors name the file, the line and the problem. They never quote a record, because they end up in logs.
 """
@@ -28,6 +28,7 @@ from pydantic import BaseModel, ConfigDict, Field, StrictStr, ValidationError
 from contracts.digests import digest_chunks, format_digest, sha256_digest
 from contracts.sanitize import sanitize_line
 from contracts.task.data import Data, get_strata
+from contracts.task.images import MAX_IMAGE_SIZE
 from contracts.task.privacy import PrivacyUnit
 from contracts.task.tags import RecordFormat
 from tier_local.common.errors import InvalidInputError, explain_os_error
@@ -38,6 +39,8 @@ TEST_FILE = "test.jsonl"
 """The records that neither train nor vote. A data set may have none."""
 RECORD_FILES = (TRAINING_FILE, HELDOUT_FILE, TEST_FILE)
 MAX_RECORD_BYTES = 1 << 20
+_MAX_IMAGE_BYTES = 5 * MAX_IMAGE_SIZE**2
+"""In base64, of a PNG whose colours do not compress."""
 
 MessageRole = Literal["system", "user", "assistant"]
 _Parsed = TypeVar("_Parsed")
@@ -66,6 +69,7 @@ class Record:
         fields: In a task without a causal language model, the values by column, instead of `messages`.
         trainer_columns: The cells from which the messages were made, as a JSON object, for a trainer.
         subgroup_fields: The values of the columns that only form subgroups. No model or plugin gets them.
+        image: The image that precedes the first prompt, as a PNG in base64.
     """
 
     messages: tuple[Message, ...]
@@ -74,6 +78,13 @@ class Record:
     fields: Mapping[str, Any] | None = None
     trainer_columns: str | None = None
     subgroup_fields: Mapping[str, Any] | None = None
+    image: str | None = None
+
+    @cached_property
+    def parts(self) -> list[tuple[str, str]]:
+        """The digest of any image, and then each message's role and text."""
+        image = [("image", sha256_digest(self.image.encode()))] if self.image else []
+        return image + [(message.role, message.content) for message in self.messages]
 
     @cached_property
     def identity(self) -> str:
@@ -82,7 +93,7 @@ class Record:
             # Two patients often have the same row in a table.
             return json.dumps([_normalize(self.fields), (self.patient or b"").hex()], sort_keys=True)
         # Ignore label and whitespace, so that correcting them does not change a record's identity.
-        return json.dumps([(message.role, message.content.split()) for message in self.messages])
+        return json.dumps([(role, content.split()) for role, content in self.parts])
 
     def get_unit_id(self, unit: PrivacyUnit) -> bytes:
         """Return the bytes that all records of one unit of privacy share.
@@ -103,6 +114,7 @@ class _Line(_Part):
     patient: Annotated[StrictStr, Field(pattern="^[0-9a-f]{32}$")] | None = None
     # As text, so that `parse_record` cannot take a column's name for a key of the line.
     trainer_columns: StrictStr | None = None
+    image: Annotated[StrictStr, Field(min_length=1)] | None = None
 
     @property
     def patient_hash(self) -> bytes | None:
@@ -146,13 +158,13 @@ class _TextLine(_Line):
     text: StrictStr
 
     def check(self, data: Data, strata: Mapping[str, int]) -> int:
-        if not self.text.strip():
+        if not (self.text.strip() or self.image):
             raise InvalidRecordError("text", "empty")
         return 0
 
     def to_record(self, stratum: int) -> Record:
         message = Message(role="user", content=self.text)
-        return Record((message,), stratum, self.patient_hash, trainer_columns=self.trainer_columns)
+        return Record((message,), stratum, self.patient_hash, None, self.trainer_columns, image=self.image)
 
     @staticmethod
     def export(record: Record, data: Data) -> dict[str, Any]:
@@ -184,7 +196,8 @@ class _ChatLine(_Line):
             raise InvalidRecordError(
                 "messages", "roles must alternate between user and assistant, and end with assistant"
             )
-        if any(not message.content.strip() for message in self.messages):
+        beside_image = self.messages[roles.index("user")] if self.image else None
+        if any(not each.content.strip() for each in self.messages if each is not beside_image):
             raise InvalidRecordError("messages", "a message is empty")
         if len(get_strata(data)) == 1:
             return 0
@@ -193,7 +206,7 @@ class _ChatLine(_Line):
         return strata[self.stratum]
 
     def to_record(self, stratum: int) -> Record:
-        return Record(self.messages, stratum, self.patient_hash, trainer_columns=self.trainer_columns)
+        return Record(self.messages, stratum, self.patient_hash, None, self.trainer_columns, image=self.image)
 
     @staticmethod
     def export(record: Record, data: Data) -> dict[str, Any]:
@@ -285,7 +298,8 @@ def parse_record(line: bytes) -> Record:
 
 def export_record(record: Record, data: Data) -> dict[str, Any]:
     """Return a record as it is stored, but without its patient, or columns that the task does not name."""
-    return _LINE_TYPES[data.tags.record_format].export(record, data)
+    image = {"image": record.image} if record.image else {}
+    return _LINE_TYPES[data.tags.record_format].export(record, data) | image
 
 
 def names_patients(path: Path) -> bool:
@@ -423,14 +437,17 @@ class RecordReader:
             InvalidRecordError: The line is malformed or does not fit the task.
         """
         parsed = _parse_line(self._line_type, line)
+        if bool(parsed.image) != bool(self._data.image):
+            raise InvalidRecordError("image", "the task reads none" if parsed.image else "missing")
         return parsed.to_record(parsed.check(self._data, self._strata))
 
 
 def _parse_line(line_type: type[_Line], line: bytes) -> _Line:
-    if len(line) > MAX_RECORD_BYTES:
-        raise InvalidRecordError("the line", f"exceeds the limit of {MAX_RECORD_BYTES} bytes")
+    too_long = InvalidRecordError("the line", f"exceeds the limit of {MAX_RECORD_BYTES} bytes")
+    if len(line) > MAX_RECORD_BYTES + _MAX_IMAGE_BYTES:
+        raise too_long
     try:
-        return line_type.model_validate_json(line)
+        parsed = line_type.model_validate_json(line)
     except ValidationError as error:
         first = error.errors(include_input=False, include_context=False)[0]
         # An unknown key is the record's own text, so the error shows known field names only.
@@ -439,3 +456,6 @@ def _parse_line(line_type: type[_Line], line: bytes) -> _Line:
         # Pydantic's message for invalid JSON quotes the line, so it is replaced.
         reason = "not JSON" if first["type"] == "json_invalid" else first["msg"]
         raise InvalidRecordError("/".join(fields) or "the line", reason) from None
+    if len(line) - len(parsed.image or "") > MAX_RECORD_BYTES:
+        raise too_long
+    return parsed

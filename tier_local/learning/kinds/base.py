@@ -222,6 +222,7 @@ class Inspection:
         is_skipped: Whether it is too long, and can be neither truncated nor split.
         is_split: Whether it is too long, and the model sees it in windows.
         control_token: A control token of the base model that its text contains.
+        differs_from_stock: Whether the stock tokenizer and chat template give other tokens than training.
     """
 
     bins: Mapping[str, int] = field(default_factory=dict)
@@ -229,27 +230,35 @@ class Inspection:
     is_skipped: bool = False
     is_split: bool = False
     control_token: str | None = None
+    differs_from_stock: bool = False
 
 
-def review_control_tokens(found: Sequence[str | None]) -> list[str]:
-    """Return a warning if some records contain a control token, given `Inspection.control_token` of each.
+def review_tokens(records: Sequence[Inspection]) -> list[str]:
+    """Count and explain the records that would be trained on other tokens than a server computes for them.
 
     Raises:
-        InvalidInputError: Most do, so that the model would be trained on other tokens than it is served with.
+        InvalidInputError: Most records contain a control token.
     """
-    if not (tokens := Counter(filter(None, found))):
-        return []
-    problem = (
-        f"{tokens.total()} of {len(found)} records contain a control token of the base model, such as "
-        f"{tokens.most_common(1)[0][0]!r}. Training reads it as letters, so that no text can forge a turn, "
-        "but the stock tokenizer reads one token"
-    )
-    if 2 * tokens.total() > len(found):
-        raise InvalidInputError(
-            f"{problem}. If the texts already hold the chat template, give their messages instead. If it is "
-            "a placeholder, add it to the tokenizer as an ordinary token"
+    warnings = []
+    if tokens := Counter(each.control_token for each in records if each.control_token):
+        problem = (
+            f"{tokens.total()} of {len(records)} records contain a control token of the base model, such as "
+            f"{tokens.most_common(1)[0][0]!r}. Training reads it as letters, so that no text can forge a "
+            "turn, but the stock tokenizer reads one token"
         )
-    return [problem]
+        if 2 * tokens.total() > len(records):
+            raise InvalidInputError(
+                f"{problem}. If the texts already hold the chat template, give their messages instead. If it "
+                "is a placeholder, add it to the tokenizer as an ordinary token"
+            )
+        warnings.append(problem)
+    if others := sum(each.differs_from_stock and not each.control_token for each in records):
+        warnings.append(
+            f"{others} of {len(records)} records get other tokens than from the stock tokenizer and "
+            "apply_chat_template. Training tokenizes a label apart from its prompt, as a server does, and "
+            "drops the noncharacters U+FDD0 and U+FDD1"
+        )
+    return warnings
 
 
 class TaskKind(ModelLoader[ExampleT], RecordEncoder[ExampleT]):
@@ -268,6 +277,12 @@ class TaskKind(ModelLoader[ExampleT], RecordEncoder[ExampleT]):
     example_type: type[ExampleT]
     model_folder: Path | None
     proportions: ClassVar[tuple[str, ...]] = ()
+
+    @classmethod
+    def require_columns(
+        cls, files: Sequence[RowFile], columns: Mapping[str, str], *, one_row_per_person: bool
+    ) -> None:
+        """Raise `InvalidInputError` with all that the files lack for a draft. It needs no base model."""
 
     @classmethod
     @abstractmethod

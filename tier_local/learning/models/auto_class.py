@@ -64,7 +64,11 @@ def resolve_auto_class(config: PretrainedConfig) -> AutoClassName:
     if causal and (multimodal in (None, causal) or causal.__name__ in (config.architectures or ())):
         _require_published_class(config, causal.__name__)
         return "AutoModelForCausalLM"
-    if multimodal and type(config.get_text_config()) in MODEL_FOR_CAUSAL_LM_MAPPING:
+    # Qwen-VL's decoder has no causal class of its own.
+    if multimodal and (
+        type(text := config.get_text_config()) in MODEL_FOR_CAUSAL_LM_MAPPING
+        or hasattr(text, "rope_parameters")
+    ):
         _require_published_class(config, multimodal.__name__)
         return "AutoModelForImageTextToText"
     raise InvalidInputError(f"{config.model_type} is not a causal language model in Transformers")

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 
 ARCHITECTURE_ERRORS = (RuntimeError, ValueError, TypeError, AttributeError, LookupError)
 """What a model may raise when it is called in a way that its architecture does not support."""
+ImageEmbedder = Callable[[torch.Tensor, Sequence[str]], Mapping[str, Any]]
 
 
 def load_model(
@@ -300,10 +301,16 @@ class LanguageModel:
     Args:
         model: The Transformers model.
         module: The module to call with input ids, such as a PEFT wrapper. Defaults to `model`.
+        embed_images: Returns the model's further inputs for token ids and their images.
     """
 
-    def __init__(self, model: PreTrainedModel, module: nn.Module | None = None) -> None:
-        self._model = model
+    def __init__(
+        self,
+        model: PreTrainedModel,
+        module: nn.Module | None = None,
+        embed_images: ImageEmbedder | None = None,
+    ) -> None:
+        self._model, self.embed_images = model, embed_images
         self._module = model if module is None else module
         self._decoder = get_decoder(model)
         self._output_type: type[Any] | None = None
@@ -327,6 +334,9 @@ class LanguageModel:
         # FlashAttention reads any mask as padding. A trial could index out of bounds, a fatal CUDA error.
         if self._model.config._attn_implementation == "flash_attention_2":
             return
+        # Different images have the same token ids, and their tokens need masks and positions of their own.
+        if self.embed_images:
+            return
         if packing.supports_packing(self._run_decoder, self._model.device, self._model.dtype):
             self._max_packed_tokens = packing.max_pack_length(self._model.config.get_text_config())
 
@@ -345,12 +355,13 @@ class LanguageModel:
             return None
         return packing.PackedBatch.build(input_ids_BT, self._hidden_size, self._max_packed_tokens)
 
-    def hidden_states(self, input_ids_BT: Tensor) -> Tensor:
+    def hidden_states(self, input_ids_BT: Tensor, images: Sequence[str] = ()) -> Tensor:
         """Run the decoder.
 
         Args:
             input_ids_BT: Right-padded token ids, int64; negative values are padding. Keep them on the
                 CPU, where they are checked and packed, so that the host need not wait for a GPU.
+            images: The images for which the rows have tokens, in order.
 
         Returns:
             The last hidden states, `(B, T, H)`. Values at padded positions are arbitrary.
@@ -362,7 +373,8 @@ class LanguageModel:
             )
         packed = self.pack(input_ids_BT)
         if packed is None:
-            return self._run_decoder(input_ids=upload(input_ids_BT.clamp(min=0), self._device))
+            inputs = self.embed_images(input_ids_BT, images) if self.embed_images and images else {}
+            return self._run_decoder(input_ids=upload(input_ids_BT.clamp(min=0), self._device), **inputs)
         packed = packed.to(self._device)
         return packed.unpack(self._run_decoder(**packed.inputs(self._dtype)))
 

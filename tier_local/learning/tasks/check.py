@@ -42,7 +42,7 @@ from tier_local.learning.data.rejected import RejectedCounts
 from tier_local.learning.data.row_files import RowFile
 from tier_local.learning.data.split import Split, split_independently, split_patients, split_records
 from tier_local.learning.data.tables import DataSource, PooledTable, open_tables
-from tier_local.learning.kinds.base import AnyKind, review_control_tokens
+from tier_local.learning.kinds.base import AnyKind, review_tokens
 from tier_local.learning.tasks.check_report import format_check_report
 
 _MAX_LOCATIONS = 5
@@ -215,7 +215,7 @@ def check_data(
     rows = (
         (file, layout, row) for file, layout in result.layouts.items() for row in check.read(file, layout)
     )
-    unusable, control_tokens = defaultdict[RowFile, dict[int, str]](dict), []
+    unusable, inspections = defaultdict[RowFile, dict[int, str]](dict), []
     for done, (file, layout, row) in enumerate(rows, 1):
         if done % _PROGRESS_RECORDS == 0:
             progress(done)
@@ -234,7 +234,7 @@ def check_data(
             unusable[file][row.number] = sha256(ascii(row.fields).encode()).hexdigest()
             continue
         result.lines.append(line)
-        control_tokens.append(found.control_token)
+        inspections.append(found)
         result.strata.append(record.stratum)
         if patient is not None:
             result.patients.append(patient)
@@ -244,7 +244,7 @@ def check_data(
             result.features.setdefault(feature, dict.fromkeys(bins[feature], 0))[bins[feature][index]] += 1
     contradictions, result.warnings = check.review()
     on_contradictions(contradictions)
-    result.warnings += review_control_tokens(control_tokens)
+    result.warnings += review_tokens(inspections)
     if not result.lines:
         raise InvalidInputError(f"no record is usable\n{result}")
     result.excluded = _count_by_site(result, unusable)
@@ -446,6 +446,9 @@ def _add_patient(line: bytes, patient: bytes) -> bytes:
 def record_text(line: bytes) -> str:
     """Return the text of a JSON Lines record for duplicate detection: all content but the system message."""
     record = parse_record(line)
+    if record.image:
+        # Many patients share a question and its response, but all questions about an image belong together.
+        return record.parts[0][1]
     if record.fields is None:
         return "\n".join(message.content for message in record.messages if message.role != "system")
     first, *others = record.fields.values()

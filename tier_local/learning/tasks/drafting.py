@@ -17,6 +17,7 @@ from contracts.protocol.terms import DEFAULT_ROUNDS
 from contracts.sanitize import sanitize_line
 from contracts.task import TaskSpec
 from contracts.task.adapter import Ia3, Lora
+from contracts.task.base_model import Precision
 from contracts.task.communication import count_hospital_bytes, limit_inner_rounds
 from contracts.task.data import get_data_keys, is_builtin_kind
 from contracts.task.defaults import (
@@ -50,7 +51,7 @@ from tier_local.learning.data.row_files import RowFile
 from tier_local.learning.data.tables import DataSource, PooledTable, open_tables
 from tier_local.learning.kinds.base import DraftRequest
 from tier_local.learning.kinds.fields import TARGET_ROLES
-from tier_local.learning.kinds.registry import DEFAULT_KIND, load_drafter
+from tier_local.learning.kinds.registry import DEFAULT_KIND, import_kind, load_drafter
 from tier_local.learning.models import model_cache as models
 from tier_local.learning.models.model_size import build_empty_model, get_context_length
 from tier_local.learning.plugins.authoring import build_wheel
@@ -80,6 +81,8 @@ def draft(
     *,
     kind: str | None = None,
     rounds: int = DEFAULT_ROUNDS,
+    system: str | None = None,
+    precision: Precision | None = None,
     options: Mapping[str, Any] | None = None,
     dictionary: TomlSource | None = None,
     positive_label: str | int | None = None,
@@ -118,6 +121,8 @@ def draft(
         model: A Hugging Face name, a model's folder, `package:NAME` or `folder:NAME`.
         kind: Such as `tabular-classification`. Omit it for a causal language model.
         rounds: The rounds to train for.
+        system: A language model's instruction, as the system message of every record that has none.
+        precision: That of the base model's weights, such as `float16` or `nf4`. Default: by its size.
         options: The kind's own options, which replace those that it derives from the data.
         dictionary: Keys of the data dictionary by column, or a TOML file of them. They replace the guesses.
         positive_label: Of two labels, the one whose risk the model predicts.
@@ -154,7 +159,7 @@ def draft(
         model_cache: The folder of base models and plugins.
         warn: Receives guesses, doubts and the copied values. Default: they are logged.
         columns: Column names by role, where they cannot be guessed: `prompt`, `completion`, `label`,
-            `target`, `event`, `inputs`, `patient` and others. The task remembers them.
+            `image`, `reasoning`, `target`, `event`, `patient` and others. The task remembers them.
         site_column: Names each row's hospital, and is no input of the model. Empty if there is none.
         **roles: The other `columns` as keywords.
 
@@ -171,6 +176,8 @@ def draft(
         raise InvalidInputError("--flockit chooses the adapter, so omit --start-from, --freeze-a and --kind")
     if blocks is not None and (flockit or start_from or freeze_a or kind):
         raise InvalidInputError("--blocks conflicts with --flockit, --start-from, --freeze-a and --kind")
+    if (system and kind) or (precision and not (model or flockit or start_from)):
+        raise InvalidInputError("--system needs a causal language model, and --precision a base model")
     entries, groups = load_tables(dictionary, "the dictionary"), _parse_subgroups(subgroups)
     config, has_model = FlockitConfig.read(Path(flockit)) if flockit else None, bool(model)
     if config is not None:
@@ -215,6 +222,9 @@ def draft(
     cache, named = Path(model_cache), _name_columns({**(columns or {}), **roles})
     files, site = _separate_sites(open_tables(data), named.pop("site", None), named, warn)
     installed = _install(Path(plugin), cache, warn) if plugin else None
+    if model and not kind:
+        # Before the download, which can take an hour.
+        import_kind(DEFAULT_KIND, None).require_columns(files, named, one_row_per_person=one_row_per_person)
     source, folder = models.fetch_for_draft(str(model), cache) if model else (None, None)
     if start is not None:
         # A PEFT folder's settings can depend on the base model's weights.
@@ -236,7 +246,7 @@ def draft(
         "rounds": rounds,
         "plugin": installed and installed.wheel.digest,
         "public_texts": public_texts and str(Path(public_texts).absolute()),
-        "data": {"kind": kind, "options": options or None},
+        "data": {"kind": kind, "system": system, "options": options or None},
         "training": {
             "secure_aggregation": secure_aggregation or None,
             "trainer_args": trainer_args or None,
@@ -279,6 +289,8 @@ def draft(
             )
         if config is not None and folder is not None:
             settings = config.apply(settings, get_context_length(folder), warn, has_model=has_model)
+        if precision is not None:
+            settings = merge_settings(settings, {"base_model": {"precision": precision}})
         sites = {name for file in files if isinstance(file, PooledTable) for name in file.sites.values()}
         size = max(1, settings["hospital_size"] // max(1, len(sites)))
         settings = merge_settings(settings, {"hospital_size": size, "columns": {"site": site}})

@@ -96,7 +96,7 @@ def _content(record: Record, data: Data) -> bytes:
     if record.fields is not None:
         return record.identity.encode()
     label = data.labels[record.stratum] if data.labels else None
-    return json.dumps([label, [(message.role, message.content) for message in record.messages]]).encode()
+    return json.dumps([label, record.parts]).encode()
 
 
 def _pick_one_each(patients: Iterable[Sequence[bytes]], strata: Mapping[bytes, int]) -> dict[bytes, int]:

@@ -83,7 +83,7 @@ class ActivationCache:
         packs_groups: bool = True,
     ) -> None:
         self._model, self._blocks, self._device, self._max_bytes = model, frozen_blocks, device, max_bytes
-        self._states: OrderedDict[tuple[bytes, ...], list[Tensor]] = OrderedDict()
+        self._states: OrderedDict[tuple[object, ...], list[Tensor]] = OrderedDict()
         self._packs_groups, self._returns_tuples = packs_groups, False
         self.size_bytes = 0
 
@@ -116,7 +116,7 @@ class ActivationCache:
         except ARCHITECTURE_ERRORS:
             # This architecture passes more than hidden states between its blocks.
             return False
-        return torch.equal(split_BTH, self._model.hidden_states(self._input_ids(rows)))
+        return torch.equal(split_BTH, self._run(rows))
 
     def _lookup_row(self, row: Example, group: Sequence[Example], budget: TokenBudget) -> Tensor:
         def lookup(part: slice) -> list[Tensor]:
@@ -130,7 +130,7 @@ class ActivationCache:
         return self._lookup([row])[0]
 
     def _lookup(self, group: Sequence[Example]) -> list[Tensor]:
-        key = tuple(row.input_ids.tobytes() for row in group)
+        key = tuple((row.input_ids.tobytes(), row.image) for row in group)
         if key not in self._states:
             states = self._run_lower(group)
             if not all(each.isfinite().all() for each in states):
@@ -147,7 +147,7 @@ class ActivationCache:
     def _run_lower(self, rows: Sequence[Example]) -> list[Tensor]:
         """Return each row's `(T, H)` output of the frozen blocks."""
         input_ids_BT = self._input_ids(rows)
-        output = run_until(self._blocks[-1], lambda: self._model.hidden_states(input_ids_BT))
+        output = run_until(self._blocks[-1], lambda: self._run(rows))
         self._returns_tuples = isinstance(output, tuple)
         hidden = output[0] if self._returns_tuples else output
         packed = self._model.pack(input_ids_BT)
@@ -162,7 +162,11 @@ class ActivationCache:
         hidden = upload(hidden, self._device)
         output = (hidden, None) if self._returns_tuples else hidden
         with patch_forward(self._blocks, lambda *_args, **_options: output):
-            return self._model.hidden_states(input_ids_BT)
+            return self._run(rows)
+
+    def _run(self, rows: Sequence[Example]) -> Tensor:
+        batch = Batch.collate(rows)
+        return self._model.hidden_states(torch.from_numpy(batch.input_ids), batch.images)
 
     def _input_ids(self, rows: Sequence[Example]) -> Tensor:
         return torch.from_numpy(Batch.collate(rows).input_ids)

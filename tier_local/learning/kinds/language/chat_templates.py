@@ -17,22 +17,27 @@ _PLACEHOLDER = "\ufdd1"
 
 
 def get_chat_template(
-    tokenizer: PreTrainedTokenizerFast, *, reasoning: bool = False, is_classifier: bool = False
+    tokenizer: PreTrainedTokenizerFast,
+    template: str | None = None,
+    *,
+    reasoning: bool = False,
+    is_classifier: bool = False,
 ) -> str:
     """Return the tokenizer's chat template, as both training and an exported model use it.
 
     Args:
         tokenizer: The base model's tokenizer.
+        template: Replaces the tokenizer's own.
         reasoning: Whether the model reasons before it responds. If not, its thinking mode is switched off.
         is_classifier: Whether the model responds only with a label, and so needs all that precedes one.
 
     Raises:
         InvalidInputError: The tokenizer has no chat template, or several and no default.
     """
-    if tokenizer.chat_template is None:
+    if (template or tokenizer.chat_template) is None:
         raise InvalidInputError('the base model has no chat template; set data.template to "plain"')
     try:
-        template: str = tokenizer.get_chat_template()
+        template = template or str(tokenizer.get_chat_template())
     except ValueError as error:
         raise InvalidInputError("the base model has several chat templates and no default") from error
     if "enable_thinking" in template:

@@ -33,11 +33,13 @@ COLUMN_ALIASES: Mapping[str, Sequence[str]] = {
     "labels": (),
     "note": (),
     "reasoning": (),
+    "image": (),
 }
 """The column names that are recognized for each role, in order of priority.
 
 `labels` holds a set of labels, and `note` a raw text. They are detected from the data, not by name.
-The user must name `reasoning`, the text before a completion, because it changes what the model learns.
+The user must name `reasoning`, the text before a completion, and `image`, because they change what
+the model learns. Only in a folder of images is the latter implied.
 """
 _DATASET_FORMATS: Mapping[tuple[str, ...], str] = {
     ("messages",): "messages",
@@ -49,7 +51,14 @@ _DATASET_FORMATS: Mapping[tuple[str, ...], str] = {
 }
 _MAIN_ROLES = ("messages", "prompt", "completion")
 _MAIN_NAMES = frozenset(name for role in _MAIN_ROLES for name in COLUMN_ALIASES[role])
-_COMPLETE_ROLES = ({"messages"}, {"prompt", "completion"}, {"prompt", "labels"}, {"note"})
+_COMPLETE_ROLES = (
+    {"messages"},
+    {"prompt", "completion"},
+    {"prompt", "labels"},
+    {"note"},
+    {"image", "completion"},
+    {"image", "labels"},
+)
 _TARGET_ROLES = ("completion", "labels", "stratum")
 _MAX_LIST_ITEMS = 20
 _RATING = re.compile("labels?|ktotag|reward|issafe|(?:is)?(?:chosen|preferred|desirable|rejected)")
@@ -117,7 +126,9 @@ def detect_columns(
         InvalidInputError: No row is readable, a named column is missing, or there are neither messages nor a
             prompt and a completion. Or the file holds preference data, or prompts with images.
     """
-    rows = Header(file).rows
+    rows = (header := Header(file)).rows
+    if file.format == "images":
+        named = {"image": ("image",), **named}
     # Scan all rows, because files are often concatenated.
     together = {frozenset(_main_names(row.fields)) for row in file.rows() if isinstance(row.fields, Mapping)}
     finder = _ColumnFinder([name for fields in rows for name in _names(fields)], together)
@@ -127,7 +138,7 @@ def detect_columns(
     if with_target:
         _refuse_unsupported_data(file, columns, named)
     is_known = any(roles <= columns.keys() for roles in _COMPLETE_ROLES)
-    is_known |= "prompt" in columns and not with_target
+    is_known |= bool(columns.keys() & {"prompt", "image"}) and not with_target
     # A single object is probably pandas' column-oriented JSON, or records nested under a key.
     is_table = not is_known or all(isinstance(value, Mapping) for value in rows[0].values())
     if file.format == "JSON lines" and is_table and len(list(islice(file.rows(), 2))) == 1:
@@ -139,11 +150,18 @@ def detect_columns(
         raise InvalidInputError(
             f"{file.path} has no recognized prompt and completion columns{where}; name them with --column "
             "prompt=NAME --column completion=NAME (for a nested field: OUTER.NAME), "
-            "or learn raw text with --column note=NAME. For a table of features, draft with --kind"
+            "give images with --column image=NAME, or learn raw text with --column note=NAME. For a table of "
+            f"features, draft with --kind{_list_columns(header)}"
         )
     taken = [name for names in columns.values() for name in names]
     used = {"", *taken, *(name.partition(".")[0] for name in taken)}
     return columns, tuple(dict.fromkeys(name for fields in rows for name in fields if name not in used))
+
+
+def _list_columns(header: Header) -> str:
+    """Return a sentence with a file's columns, unless they may be the first record of a headerless file."""
+    are_names = all(re.fullmatch(r"[A-Za-z_]+[0-9]{0,2}", name) for name in header.names)
+    return f". Its columns are {', '.join(header.names)}" if are_names else ""
 
 
 def is_media_field(name: object, value: Any) -> bool:
@@ -293,8 +311,9 @@ def _refuse_media(file: RowFile, columns: Columns) -> None:
                 or (prompt_names & requests and not any(map(has_value, material)))
             ):
                 raise InvalidInputError(
-                    f"{file.path} has prompts with images, audio or video in its column {name!r}, but a "
-                    "language task learns only text; remove that column if the text stands on its own"
+                    f"{file.path} has prompts with images, audio or video in its column {name!r}, but the "
+                    f"task would learn only text; pass --column image={name} for one image per record, or "
+                    "remove that column if the text stands on its own"
                 )
 
 
@@ -345,10 +364,10 @@ class _ColumnFinder:
 
     def use_named(self, path: Path, named: Columns, optional: Collection[str]) -> None:
         """Assign the columns that the user named. Raises `InvalidInputError` if a required one is missing."""
+        required = (name for role in named if role not in optional for name in named[role])
+        if missing := [repr(name) for name in required if not self._matching(name)]:
+            raise InvalidInputError(f"{path} has no column {', '.join(missing)}")
         for role, names in named.items():
-            for name in names:
-                if not self._matching(name) and role not in optional:
-                    raise InvalidInputError(f"{path} has no column {name!r}")
             self.columns[role] = tuple(column for name in names for column in self._matching(name)[:1])
 
     def find(self) -> None:

@@ -17,10 +17,12 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_right
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property
 from itertools import pairwise
-from typing import TYPE_CHECKING
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -35,12 +37,13 @@ from contracts.task.data import (
 )
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.records import MAX_RECORD_BYTES, Message, Record
-from tier_local.learning.kinds.base import RecordEncoder
+from tier_local.learning.kinds.base import Inspection, RecordEncoder
 from tier_local.learning.kinds.language.chat_templates import (
     get_chat_template,
     has_reasoning_markup,
     split_reasoning,
 )
+from tier_local.learning.kinds.language.vision import ImageProcessor
 from tier_local.learning.kinds.language.windows import plan_windows
 from tier_local.learning.models.tokenizer import get_control_tokens
 from tier_local.learning.training.token_budget import TokenBudget
@@ -74,6 +77,7 @@ class Example:
         stratum: Index of the record's stratum, which in a classification task is its label.
         label_offsets: A site's offset for each label's logit.
         logit_scale: The factor on the labels' logits before those are added.
+        image: The stored image for which `input_ids` has tokens.
     """
 
     input_ids: NDArray[np.int32]
@@ -81,26 +85,27 @@ class Example:
     stratum: int
     label_offsets: NDArray[np.float64] | None = None
     logit_scale: float = 1.0
+    image: str | None = None
 
     @classmethod
-    def from_prompt(cls, input_ids: NDArray[np.int32], stratum: int = 0) -> Example:
+    def from_prompt(cls, input_ids: NDArray[np.int32], stratum: int = 0, image: str | None = None) -> Example:
         """Return an example without a completion."""
-        return cls(input_ids, np.zeros(len(input_ids), dtype=np.bool_), stratum)
+        return cls(input_ids, np.zeros(len(input_ids), dtype=np.bool_), stratum, image=image)
 
     @property
     def length(self) -> int:
         """The number of tokens."""
         return len(self.input_ids)
 
-    def split_last_turn(self) -> tuple[NDArray[np.int32], NDArray[np.int32]]:
-        """Return the token ids before the last completion, and those of that completion."""
+    def split_last_turn(self) -> tuple[Example, NDArray[np.int32]]:
+        """Return the prompt of the last completion, and the token ids of that completion."""
         *_, start, stop = np.flatnonzero(np.diff(self.loss_mask, prepend=False, append=False))
-        return self.input_ids[:start], self.input_ids[start:stop]
+        return Example.from_prompt(self.input_ids[:start], image=self.image), self.input_ids[start:stop]
 
     def to_bytes(self) -> bytes:
         """Serialize the example with a length prefix, for hashing a dataset."""
         header = f"{len(self.input_ids)} {self.stratum}\n".encode()
-        return header + self.input_ids.tobytes() + self.loss_mask.tobytes()
+        return header + self.input_ids.tobytes() + self.loss_mask.tobytes() + (self.image or "").encode()
 
     def to_json(self) -> dict[str, object]:
         """Return `input_ids` with Transformers' `labels`, or in a classification task with `label`."""
@@ -119,12 +124,14 @@ class Batch:
         loss_mask: True for the tokens that count towards the loss, bool `(B, T)`.
         last_positions: Position of each row's last real token, int64 `(B,)`.
         strata: Stratum index of each row, int64 `(B,)`.
+        images: The images of the rows that have one.
     """
 
     input_ids: NDArray[np.int64]
     loss_mask: NDArray[np.bool_]
     last_positions: NDArray[np.int64]
     strata: NDArray[np.int64]
+    images: tuple[str, ...]
 
     @classmethod
     def collate(cls, examples: Sequence[Example]) -> Batch:
@@ -140,6 +147,7 @@ class Batch:
             loss_mask=loss_mask_BT,
             last_positions=np.array(lengths, dtype=np.int64) - 1,
             strata=np.array([example.stratum for example in examples], dtype=np.int64),
+            images=tuple(example.image for example in examples if example.image),
         )
 
 
@@ -149,6 +157,7 @@ class Encoder(RecordEncoder[Example]):
     Args:
         tokenizer: The base model's tokenizer.
         data: The `data` section of the task spec.
+        images: The base model's processor, if the task reads images.
 
     Raises:
         InvalidInputError: The template or tokenizer cannot represent the task's prompts, labels or
@@ -157,17 +166,25 @@ class Encoder(RecordEncoder[Example]):
 
     data: LanguageData
 
-    def __init__(self, tokenizer: PreTrainedTokenizerFast, data: Data) -> None:
+    def __init__(
+        self, tokenizer: PreTrainedTokenizerFast, data: Data, images: ImageProcessor | None = None
+    ) -> None:
         data = require_language_data(data)
-        self._tokenizer, self.data = tokenizer, data
+        self.tokenizer, self.data, self.images = tokenizer, data, images
         self.chat_template = (
             _FIXED_DATE
-            + get_chat_template(tokenizer, reasoning=uses_reasoning(data), is_classifier=bool(data.labels))
+            + get_chat_template(
+                tokenizer,
+                images.chat_template if images else None,
+                reasoning=uses_reasoning(data),
+                is_classifier=bool(data.labels),
+            )
             if data.template == "model"
             else None
         )
         """The Jinja template that renders a conversation; None if messages are joined as plain text."""
-        self._control = re.compile("|".join(map(re.escape, get_control_tokens(tokenizer))) or r"(?!)")
+        control = [*get_control_tokens(tokenizer), *([images.placeholder] if images else ())]
+        self._control = re.compile("|".join(map(re.escape, control)) or r"(?!)")
         first = tokenizer("").input_ids[:1]
         self._bos_prefix = first if first == [tokenizer.bos_token_id] else []
         if self._render([_message("user", "x")]) == self._render([_message("user", "y")]):
@@ -183,6 +200,13 @@ class Encoder(RecordEncoder[Example]):
                 "the base model has no end-of-turn token, so it would never stop generating; set eos_token "
                 "in its tokenizer_config.json, and add the model under a new name"
             )
+        if images:
+            self._require_same_as_processor(images)
+
+    @classmethod
+    def load(cls, tokenizer: PreTrainedTokenizerFast, data: Data, model_folder: Path) -> Encoder:
+        """Return a task's encoder, with the processor in `model_folder` if the task reads images."""
+        return cls(tokenizer, data, ImageProcessor(model_folder, data.image) if data.image else None)
 
     def encode_record(self, record: Record) -> tuple[Example, int] | None:
         """Tokenize a record, and apply the task's `too_long`."""
@@ -195,25 +219,28 @@ class Encoder(RecordEncoder[Example]):
         return example, int(full.loss_mask.sum())
 
     def build_synthetic_example(self, stratum: int) -> Example:
-        """Return an example of the greatest length that repeats one token."""
+        """Return an example of the greatest length: any image, and then one repeated token."""
         length = max(1, self.data.max_tokens - max(map(len, self.label_token_ids), default=0))
-        input_ids = np.full(length, self._tokenize(_PROBE)[0][-1], dtype=np.int32)
-        return Example(input_ids, (np.arange(length) > 0) & (not self.label_token_ids), stratum)
+        input_ids, start = np.full(length, self._tokenize(_PROBE)[0][-1], dtype=np.int32), 1
+        if self.images:
+            start = len(tokens := self._tokenize(self.images.expansion)[0])
+            if start >= length:
+                raise InvalidInputError(f"data/max_tokens: an image alone takes {start} tokens; raise it")
+            input_ids[:start] = tokens
+        loss_mask = (np.arange(length) >= start) & (not self.label_token_ids)
+        return Example(input_ids, loss_mask, stratum, image=self.images.probe if self.images else None)
 
-    def encode_prompt(self, messages: Sequence[Message]) -> NDArray[np.int32]:
+    def encode_prompt(self, messages: Sequence[Message], image: str | None = None) -> NDArray[np.int32]:
         """Tokenize `messages` followed by the generation prompt; return int32 ids of shape `(T,)`.
 
         In a classification task only the last message is used, as the `{text}` of the task's prompt.
         """
         if isinstance(self.data, ChoicesData):
-            text = self._render_prompt(self.data, messages[-1].content)
+            text = self._render_prompt(self.data, messages[-1].content, image)
         elif isinstance(self.data, TextData):
             text = self._escape(messages[-1].content)
         else:
-            text = self._render(
-                self._with_system(list(map(self._prepare_message, messages))),
-                add_generation_prompt=True,
-            )
+            text = self._render(self._prepare_chat(messages, image), add_generation_prompt=True)
         return self._tokenize(text)[0]
 
     @property
@@ -221,19 +248,23 @@ class Encoder(RecordEncoder[Example]):
         """Id of the token that ends an assistant turn, or None if there is none."""
         text = self._append_eos(self._render([_message("user", _PROBE), _message("assistant", _PROBE)]))
         last = int(self._tokenize(text[: self._end_of_turn(text)])[0][-1])
-        return last if last in self._tokenizer.added_tokens_decoder else None
+        return last if last in self.tokenizer.added_tokens_decoder else None
 
     def list_stop_tokens(self, generation: GenerationConfig) -> list[int]:
         """Return the sorted ids that end a completion in the template, the tokenizer or a model's config."""
         configured = generation.eos_token_id
-        found = {self.end_of_turn_token_id, self._tokenizer.eos_token_id}
+        found = {self.end_of_turn_token_id, self.tokenizer.eos_token_id}
         found.update(configured if isinstance(configured, list) else [configured])
         return sorted(token for token in found if token is not None)
 
     def encode_untruncated(self, record: Record) -> Example:
         """Tokenize all of a record. Raises `InvalidInputError` if the template rejects it."""
+        if self.images and record.image:
+            # Otherwise an unusable image would fail a whole batch.
+            self.images.load(record.image)
         if isinstance(self.data, ChoicesData):
-            return Example.from_prompt(self.encode_prompt(record.messages), record.stratum)
+            prompt = self.encode_prompt(record.messages, record.image)
+            return Example.from_prompt(prompt, record.stratum, record.image)
         if isinstance(self.data, TextData):
             tokens = self._tokenize(self._append_eos(self._escape(record.messages[0].content)))[0]
             if len(tokens) < 2:
@@ -241,11 +272,25 @@ class Encoder(RecordEncoder[Example]):
             return Example(tokens, np.arange(len(tokens)) > 0, record.stratum)
         return self._encode_chat(record)
 
-    def find_control_token(self, record: Record) -> str | None:
-        """Return a control token in a record's text. The stock tokenizer would not split it."""
+    def inspect(self, record: Record, full: Example) -> Inspection:
+        """Compare the result of `encode_untruncated` with `max_tokens`, and with the stock tokenizer."""
+        is_skipped = self.truncate(record, full) is None
         texts = (text for message in record.messages for text in self._prepare_message(message).values())
         found = (self._control.search(text.replace(_SPLIT_MARKER, "")) for text in texts)
-        return next((each[0] for each in found if each), None)
+        return Inspection(
+            tokens=self.count_tokens(full),
+            is_skipped=is_skipped,
+            is_split=not is_skipped and self.needs_windows(full),
+            control_token=next((each[0] for each in found if each), None),
+            differs_from_stock=self._differs_from_stock(record, full),
+        )
+
+    def decode_completion(self, tokens: Sequence[int]) -> str:
+        """Return a completion's text, without a header that the model writes, such as gpt-oss's channel."""
+        header, tokens = self._response_header, list(tokens)
+        ends = (end for end in range(len(tokens), 0, -1) if tokens[max(0, end - len(header)) : end] == header)
+        start = next(ends, 0) if header else 0
+        return str(self.tokenizer.decode(tokens[start:], skip_special_tokens=True)).strip()
 
     def count_tokens(self, example: Example) -> int:
         """Return the length that `max_tokens` limits: the example's, plus that of the longest label."""
@@ -264,13 +309,13 @@ class Encoder(RecordEncoder[Example]):
         if self.data.too_long == "split":
             return full if plan_windows(full.loss_mask, limit) else None
         if not isinstance(self.data, ChoicesData):
-            cut = Example(full.input_ids[:limit], full.loss_mask[:limit], full.stratum)
+            cut = replace(full, input_ids=full.input_ids[:limit], loss_mask=full.loss_mask[:limit])
             return cut if cut.loss_mask.any() else None
         data, text = self.data, record.messages[-1].content
 
         def shorten(characters: int) -> Example:
-            prompt = self._render_prompt(data, text[:characters])
-            return Example.from_prompt(self._tokenize(prompt)[0], record.stratum)
+            prompt = self._render_prompt(data, text[:characters], record.image)
+            return Example.from_prompt(self._tokenize(prompt)[0], record.stratum, record.image)
 
         # Characters do not map to tokens one to one, so bisect for the longest prefix that fits.
         characters = bisect_right(range(len(text)), limit, key=lambda n: self.count_tokens(shorten(n))) - 1
@@ -285,6 +330,7 @@ class Encoder(RecordEncoder[Example]):
                 example.input_ids[window.positions],
                 example.loss_mask[window.positions] & (window.positions >= window.start),
                 example.stratum,
+                image=example.image,
             )
             for window in plan_windows(example.loss_mask, self.data.max_tokens)
         ]
@@ -293,10 +339,52 @@ class Encoder(RecordEncoder[Example]):
         """Return whether an example must be `split` before the model sees it."""
         return self.data.too_long == "split" and example.length > self.data.max_tokens
 
+    @cached_property
+    def _response_header(self) -> list[int]:
+        """The tokens between the generation prompt and a response, if any of them is a control token."""
+        turns = [_message("user", _PROBE), _message("assistant", _PLACEHOLDER)]
+        prompt, before = self._render(turns[:1], True), self._render(turns).partition(_PLACEHOLDER)[0]
+        header = before[len(prompt) :] if before.startswith(prompt) else ""
+        tokens: list[int] = self.tokenizer.encode(header, add_special_tokens=False)
+        return tokens if self._control.search(header) else []
+
+    def _differs_from_stock(self, record: Record, full: Example) -> bool:
+        """Tokenize the whole record at once and without escaping, as other tools do, and compare."""
+        trained = full.input_ids.tolist()
+        if isinstance(data := self.data, TextData):
+            text = record.messages[0].content
+        elif isinstance(data, ChoicesData):
+            trained += self.label_token_ids[record.stratum]
+            messages = self._prompt_messages(data, record.messages[-1].content, record.image)
+            text = self._render([*messages, _message("assistant", data.completions[record.stratum])])
+        else:
+            text = self._render(self._prepare_chat(record.messages, record.image))
+        text = self._append_eos(text).replace(_SPLIT_MARKER, "")
+        stock: list[int] = self.tokenizer(text, add_special_tokens=False, verbose=False).input_ids
+        if stock[:1] != self._bos_prefix:
+            stock = self._bos_prefix + stock
+        is_altered = any(
+            each in turn.content for turn in record.messages for each in (_SPLIT_MARKER, _PLACEHOLDER)
+        )
+        # A classifier does not learn what follows its label.
+        return is_altered or trained != (stock[: len(trained)] if data.labels else stock)
+
+    def _require_same_as_processor(self, images: ImageProcessor) -> None:
+        """Compare a prompt's tokens with those from the processor's own `apply_chat_template`."""
+        message = _message("user", _PROBE) | {"image": images.load(images.probe)}
+        rendered = self._render([_message("user", _PROBE) | {"image": images.probe}], True)
+        stock = images.stock.apply_chat_template(
+            [_to_parts(message)], chat_template=self.chat_template, add_generation_prompt=True, tokenize=True
+        )
+        if images.expansion not in rendered or [self._tokenize(rendered)[0].tolist()] != stock:
+            raise InvalidInputError(
+                "the base model's processor gives other tokens for an image than its tokenizer"
+            )
+
     def _encode_chat(self, record: Record) -> Example:
         """Tokenize a chat, training on every assistant turn."""
         self._check_reasoning(record)
-        messages = self._with_system([self._prepare_message(message) for message in record.messages])
+        messages = self._prepare_chat(record.messages, record.image)
         full = self._append_eos(self._render(messages))
         spans: list[tuple[int, int]] = []
         for index, message in enumerate(messages):
@@ -329,7 +417,7 @@ class Encoder(RecordEncoder[Example]):
         loss_mask = np.zeros(len(tokens), dtype=np.bool_)
         for start, end in spans:
             loss_mask |= (ends > start) & (starts < end)
-        return Example(tokens, loss_mask, record.stratum)
+        return Example(tokens, loss_mask, record.stratum, image=record.image)
 
     def _check_reasoning(self, record: Record) -> None:
         for message in (each for each in record.messages if each.role == "assistant"):
@@ -352,13 +440,15 @@ class Encoder(RecordEncoder[Example]):
         ending = self._render(masked[: index + 1]).partition(_PLACEHOLDER)[2]
         return start, end + len(ending) if after.startswith(ending) else end
 
-    def _render_prompt(self, data: ChoicesData, text: str) -> str:
-        return self._render(self._prompt_messages(data, text), add_generation_prompt=True)
+    def _render_prompt(self, data: ChoicesData, text: str, image: str | None = None) -> str:
+        return self._render(self._prompt_messages(data, text, image), add_generation_prompt=True)
 
-    def _prompt_messages(self, data: ChoicesData, text: str) -> list[dict[str, str]]:
+    def _prompt_messages(
+        self, data: ChoicesData, text: str, image: str | None = None
+    ) -> list[dict[str, str]]:
         # Not str.format: the prompt may contain other braces.
         prompt = data.prompt.replace("{text}", text)
-        return self._with_system([self._prepare_message(Message(role="user", content=prompt))])
+        return self._prepare_chat([Message(role="user", content=prompt)], image)
 
     def _encode_labels(self, data: ChoicesData) -> tuple[tuple[int, ...], ...]:
         """Tokenize each label as a continuation of the prompt, which ends the same for all records."""
@@ -374,7 +464,7 @@ class Encoder(RecordEncoder[Example]):
                 labels.append(tuple(full[len(before) :]))
             else:
                 # The tokenizer merges across the boundary, but the model has already seen the prompt.
-                labels.append(tuple(self._tokenizer.encode(label, add_special_tokens=False)))
+                labels.append(tuple(self.tokenizer.encode(label, add_special_tokens=False)))
         if len(set(labels)) != len(labels) or () in labels:
             raise InvalidInputError("two labels have the same tokens in the base model's tokenizer")
         if any(other[: len(one)] == one for one, other in pairwise(sorted(labels))):
@@ -386,6 +476,15 @@ class Encoder(RecordEncoder[Example]):
                 )
             labels = [(*label, self.end_of_turn_token_id) for label in labels]
         return tuple(labels)
+
+    def _prepare_chat(self, messages: Sequence[Message], image: str | None) -> list[dict[str, str]]:
+        """Escape the messages, add the task's system message, and give any image to the first prompt."""
+        prepared = list(map(self._prepare_message, messages))
+        if image:
+            next(each for each in prepared if each["role"] == "user")["image"] = image
+        if self.data.system is None or prepared[0]["role"] == "system":
+            return prepared
+        return [_message("system", self.data.system), *prepared]
 
     def _prepare_message(self, message: Message) -> dict[str, str]:
         reasoning, content = "", message.content
@@ -401,22 +500,19 @@ class Encoder(RecordEncoder[Example]):
         text = text.replace(_SPLIT_MARKER, "").replace(_PLACEHOLDER, "")
         return self._control.sub(lambda found: found[0][0] + _SPLIT_MARKER + found[0][1:], text)
 
-    def _with_system(self, messages: list[dict[str, str]]) -> list[dict[str, str]]:
-        if self.data.system is None or messages[0]["role"] == "system":
-            return messages
-        return [_message("system", self.data.system), *messages]
-
     def _render(self, messages: list[dict[str, str]], add_generation_prompt: bool = False) -> str:
         if self.chat_template is None:
             return "".join(f"{message['content']}\n" for message in messages)
         try:
-            rendered: str = self._tokenizer.apply_chat_template(
-                messages,
+            rendered: str = self.tokenizer.apply_chat_template(
+                list(map(_to_parts, messages)),
                 chat_template=self.chat_template,
                 tokenize=False,
                 add_generation_prompt=add_generation_prompt,
             )
-            return rendered
+            return (
+                rendered.replace(self.images.placeholder, self.images.expansion) if self.images else rendered
+            )
         except Exception as error:
             # Chat templates are third-party code and can raise any exception.
             if messages[0]["role"] == "system" and len(messages) > 1:
@@ -429,7 +525,7 @@ class Encoder(RecordEncoder[Example]):
 
     def _append_eos(self, text: str) -> str:
         """Append the EOS token unless the text already ends with a control token."""
-        eos: str | None = self._tokenizer.eos_token
+        eos: str | None = self.tokenizer.eos_token
         if eos is None or any(found.end() == len(text.rstrip()) for found in self._control.finditer(text)):
             return text
         return text.rstrip("\n") + eos if self.data.template == "plain" else text + eos
@@ -446,7 +542,7 @@ class Encoder(RecordEncoder[Example]):
             raise InvalidInputError("the base model's chat template makes the record far too long")
         tokens, starts, ends, index = [], [], [], 0
         for segment in text.split(_SPLIT_MARKER):
-            encoding = self._tokenizer.backend_tokenizer.encode(segment, add_special_tokens=False)
+            encoding = self.tokenizer.backend_tokenizer.encode(segment, add_special_tokens=False)
             tokens += encoding.ids
             starts += [index + start for start, _ in encoding.offsets]
             ends += [index + end for _, end in encoding.offsets]
@@ -458,6 +554,14 @@ class Encoder(RecordEncoder[Example]):
 
 def _message(role: str, content: str) -> dict[str, str]:
     return {"role": role, "content": content}
+
+
+def _to_parts(message: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return a message that has an image with content parts, as processors take it."""
+    if "image" not in message:
+        return message
+    parts = [{"type": "image", "image": message["image"]}, {"type": "text", "text": message["content"]}]
+    return {"role": message["role"], "content": parts}
 
 
 def sort_by_length(examples: Sequence[Example], group: int = 1) -> tuple[list[int], list[int]]:

@@ -36,6 +36,7 @@ from contracts.task.peft_config import (
     encode_virtual_tokens,
 )
 from tier_local.common.errors import InvalidInputError
+from tier_local.learning.data.image_scale import describe_scale
 from tier_local.learning.data.records import Message
 from tier_local.learning.kinds.base import ExportOptions
 from tier_local.learning.kinds.export_check import (
@@ -50,6 +51,7 @@ from tier_local.learning.kinds.language.generation import (
     build_label_bias,
     compute_prefix_offsets,
 )
+from tier_local.learning.kinds.language.vision import VisionTower, load_processor
 from tier_local.learning.kinds.model_card import (
     CALIBRATION_FILE,
     escape_markdown,
@@ -85,12 +87,18 @@ _JOIN_TEXT_PARTS = (
     "{% set joined.messages = joined.messages + [message] %}{% endfor %}{% set messages = joined.messages %}"
 )
 """Starts a template. Servers give a vision-language model even plain text as a list of content parts."""
-_CALL = """tokenizer = transformers.AutoTokenizer.from_pretrained(".")
+_LOAD_TOKENIZER = """tokenizer = transformers.AutoTokenizer.from_pretrained(".")
+"""
+_LOAD_PROCESSOR = """tokenizer = transformers.AutoProcessor.from_pretrained(".")
 
+from PIL import Image
+
+image = Image.open("image.png").convert("RGB").resize(({size}, {size}), Image.Resampling.BILINEAR)"""
+_CALL = """{load}
 text = "Your prompt"
 messages = {messages}
 inputs = tokenizer.apply_chat_template(
-    messages, add_generation_prompt=True, return_dict=True, return_tensors="pt"
+    messages, add_generation_prompt=True, tokenize=True, return_dict=True, return_tensors="pt"
 )
 config = transformers.GenerationConfig.from_pretrained(".")
 output = model.generate(**inputs, generation_config=config)
@@ -103,11 +111,16 @@ import torch
 scores = []
 for label in {labels}:  # each label's tokens
     ids = torch.tensor([inputs["input_ids"][0].tolist() + label[:-1]])
-    with torch.no_grad():
-        logits = model(input_ids=ids).logits[0, -len(label) :].float()
+{images}    with torch.no_grad():
+        logits = model(input_ids=ids{arguments}).logits[0, -len(label) :].float()
     scores.append(logits.log_softmax(dim=-1)[range(len(label)), label].sum())
 scores = torch.stack(scores){calibration}
 probabilities = scores.softmax(dim=0)"""
+_PASS_IMAGES = """\
+    others = {name: inputs[name] for name in inputs if name not in ("input_ids", "attention_mask")}
+    for name in [name for name in others if name.endswith("token_type_ids")]:
+        others[name] = torch.nn.functional.pad(others[name], (0, len(label) - 1))
+"""
 
 logger = logging.getLogger("collegium.export")
 
@@ -129,13 +142,13 @@ def export_model(
         ExportMismatchError: The written model differs from the trained one.
     """
     is_merged, tokenizer = options.base is None, load_tokenizer(model_folder)
-    encoder = Encoder(tokenizer, spec.data)
+    encoder = Encoder.load(tokenizer, spec.data, model_folder)
     published = load_model_as_stored(model_folder)
     takes_parts = encoder.chat_template is None or published.config.get_text_config() is not published.config
     tokenizer.chat_template = _build_chat_template(tokenizer, encoder, takes_parts)
     generation = _build_generation_config(published.generation_config, tokenizer, encoder, options)
     is_rounded = is_merged and spec.base_model.precision == "float32" and published.dtype != torch.float32
-    call = _CLEAR_STOP_STRINGS + _CALL if published.generation_config.stop_strings else _CALL
+    call = (_CLEAR_STOP_STRINGS if published.generation_config.stop_strings else "") + _CALL
     del published
     messages = _build_messages(encoder.data, _supports_system_role(tokenizer))
 
@@ -144,6 +157,8 @@ def export_model(
             _write_merged(spec, tensors, model_folder, dtype, folder)
         else:
             _write_adapter(spec, tensors, options, folder)
+        if encoder.images:
+            encoder.images.save(tokenizer.chat_template, folder)
         tokenizer.save_pretrained(folder)
         generation.save_pretrained(folder)
         _verify_tokens(folder, encoder, messages, takes_parts)
@@ -166,13 +181,17 @@ def export_model(
         "training precision": spec.base_model.precision,
         "adapter": spec.adapter.method + (", merged into the model" if is_merged else ""),
     }
+    image = encoder.data.image
+    load = _LOAD_PROCESSOR.format(size=image.image_size) if image else _LOAD_TOKENIZER
     library, usage = format_transformers_usage(
         resolve_auto_class(load_config(model_folder)),
         options,
-        call.format(messages=_format_messages(messages)) + _format_label_scoring(encoder, options),
+        call.format(load=load, messages=_format_messages(messages, has_image=bool(image)))
+        + _format_label_scoring(encoder, options),
         **({} if is_merged else build_precision_options(model_folder, spec.base_model.precision)),
     )
-    write_model_card(spec, options, facts, library, f"{usage}\n\n{_describe_generation(encoder)}", folder)
+    notes = [usage, _describe_generation(encoder), *([describe_scale(image)] if image else ())]
+    write_model_card(spec, options, facts, library, "\n\n".join(notes), folder)
 
 
 def _write_adapter(spec: TaskSpec, tensors: Tensors, options: ExportOptions, folder: Path) -> None:
@@ -249,7 +268,9 @@ def _format_label_scoring(encoder: Encoder, options: ExportOptions) -> str:
     if options.label_offsets is not None:
         offsets = options.label_offsets.tolist()
         calibration = f" * {options.logit_scale} + torch.tensor({offsets})  # applies {CALIBRATION_FILE}"
-    return _SCORE_LABELS.format(labels=list(map(list, encoder.label_token_ids)), calibration=calibration)
+    images, arguments = (_PASS_IMAGES, ", **others") if encoder.images else ("", "")
+    labels = list(map(list, encoder.label_token_ids))
+    return _SCORE_LABELS.format(labels=labels, calibration=calibration, images=images, arguments=arguments)
 
 
 def _end_labels(encoder: Encoder, stop_token_ids: list[int]) -> list[list[int]]:
@@ -267,7 +288,7 @@ def _build_chat_template(tokenizer: PreTrainedTokenizerFast, encoder: Encoder, t
     else:
         plain = "{% for message in messages %}{{ message['content'] + '\\n' }}{% endfor %}"
         template = encoder.chat_template or plain
-    template = _JOIN_TEXT_PARTS + template if takes_parts else template
+    template = _JOIN_TEXT_PARTS + template if takes_parts and not encoder.images else template
     prompt_ids = tokenizer.apply_chat_template(
         [{"role": "user", "content": _PROBE}],
         chat_template=template,
@@ -300,12 +321,14 @@ def _build_messages(data: LanguageData, supports_system_role: bool) -> list[dict
     return [{"role": "user", "content": f"{data.system}\n\n{content}"}]
 
 
-def _format_messages(messages: list[dict[str, str]]) -> str:
+def _format_messages(messages: list[dict[str, str]], *, has_image: bool) -> str:
     """Return Python source for the messages, in which the variable `text` takes the place of `_TEXT`."""
 
     def format_content(content: str) -> str:
         parts = re.split(f"({_TEXT})", content)
-        return " + ".join("text" if part == _TEXT else repr(part) for part in parts if part)
+        text = " + ".join("text" if part == _TEXT else repr(part) for part in parts if part)
+        image = '{"type": "image", "image": image}, ' if _TEXT in content else ""
+        return f'[{image}{{"type": "text", "text": {text}}}]' if has_image else text
 
     items = (
         f'{{"role": "{each["role"]}", "content": {format_content(each["content"])}}}' for each in messages
@@ -377,14 +400,16 @@ def _verify_outputs(
     if isinstance(spec.adapter, Lora) and isinstance(indices := spec.adapter.trainable_token_indices, tuple):
         rows = [*filter(None, [list(indices[-_MAX_PROBED_TOKENS:])]), *rows]
 
-    trainer = attach(load_model(model_folder, precision, _CPU), spec.adapter)
+    base = load_model(model_folder, precision, _CPU)
+    trained_inputs, served_inputs = _prepare_image_probe(base, precision, encoder, folder)
+    trainer = attach(base, spec.adapter)
     trainer.load(None)
-    untrained_TV = compute_logits(trainer.module, rows)
+    untrained_TV = _run_probes(trainer.module, trained_inputs, rows)
     trainer.load(tensors)
-    trained_TV = compute_logits(trainer.module, rows)
+    trained_TV = _run_probes(trainer.module, trained_inputs, rows)
     branches = list(_score_branches(trainer.module, prompt, encoder, options))
     # Two large models may not fit into memory together.
-    del trainer
+    del base, trainer
     gc.collect()
 
     model: Any = load_model_as_stored(folder) if is_merged else load_model(model_folder, precision, _CPU)
@@ -394,10 +419,10 @@ def _verify_outputs(
         with ignore_peft_warnings():
             model = PeftModel.from_pretrained(model, folder, torch_device="cpu")
     elif model.dtype != getattr(torch, precision, None):
-        rounded_TV = compute_logits(load_model_for_merging(model_folder, precision), rows)
+        rounded_TV = _run_probes(load_model_for_merging(model_folder, precision), served_inputs, rows)
     require_same_outputs(
         folder,
-        compute_logits(model, rows),
+        _run_probes(model, served_inputs, rows),
         trained_TV,
         untrained_TV,
         rounded_untrained=rounded_TV,
@@ -424,6 +449,37 @@ def _verify_outputs(
         if chosen != best:
             # Rounding has decided a close case.
             return
+
+
+def _prepare_image_probe(
+    base: Any, precision: str, encoder: Encoder, folder: Path
+) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return a model's inputs for an image: the trainer's, and those from the export's processor."""
+    if (images := encoder.images) is None:
+        return {}, {}
+    tokens = encoder.encode_prompt([Message(role="user", content=_PROBE)], images.probe)
+    input_ids_1T = torch.tensor(tokens, dtype=torch.long)[None]
+    processor = load_processor(images.folder, folder)
+    conversation = [
+        {"role": each["role"], "content": [{"type": "text", "text": each["content"].replace(_TEXT, _PROBE)}]}
+        for each in _build_messages(encoder.data, _supports_system_role(processor.tokenizer))
+    ]
+    parts: Any = conversation[-1]["content"]
+    parts.insert(0, {"type": "image", "image": images.load(images.probe)})
+    served = processor.apply_chat_template(
+        conversation, add_generation_prompt=True, tokenize=True, return_dict=True, return_tensors="pt"
+    )
+    if not torch.equal(served["input_ids"], input_ids_1T):
+        raise ExportMismatchError(folder, "the token ids of an image")
+    trained = VisionTower(base, images, precision)(input_ids_1T, [images.probe])
+    return trained | {"input_ids": input_ids_1T}, dict(served)
+
+
+@torch.inference_mode()
+def _run_probes(model: Any, image_inputs: dict[str, Any], rows: list[list[int]]) -> torch.Tensor:
+    """Return the logits of the last tokens after any image, and then those of the rows, `(T, V)`."""
+    after_image = [model(**image_inputs).logits[0, -_MAX_PROBED_TOKENS:].float()] if image_inputs else []
+    return torch.cat([*after_image, compute_logits(model, rows)])
 
 
 def _score_branches(

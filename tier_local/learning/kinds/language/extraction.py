@@ -6,14 +6,15 @@ an entity counts only if all of it is right. A null or an empty list states no f
 
 import json
 from collections import Counter, defaultdict
-from collections.abc import Hashable, Iterator, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
+from functools import lru_cache
 from statistics import fmean
 from typing import Any, NoReturn
 
 import jsonschema_rs
 import rfc8785
 
-from contracts.task.data import EXTRACTION_METRICS
+from contracts.task.data import EXTRACTION_METRICS, FACT_METRICS, list_json_fields
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.cells import parse_cell
 from tier_local.learning.data.disclosure import Tally
@@ -64,7 +65,11 @@ class Extraction:
             )
         except (ValueError, jsonschema_rs.ReferencingError) as error:
             raise InvalidInputError(f"data/json_schema: {str(error).splitlines()[0]}") from None
-        self._fields = sorted(schema.get("properties", ()))
+        self._fields = list_json_fields(schema)
+        self.allows_null = self._validator.is_valid(None)
+        """Whether a null in the completion's column is the value `null`, and not a missing completion."""
+        # Every resample of a test set scores the same pairs again.
+        self.score = lru_cache(maxsize=1 << 16)(self._score)
 
     def normalize(self, content: str) -> str:
         """Return an assistant's message with its response in the canonical form.
@@ -79,29 +84,37 @@ class Extraction:
             raise InvalidRecordError("completion", f"does not fit the task's json_schema at /{rule}")
         return join_reasoning(reasoning, text) if reasoning else text
 
-    def compute_metrics(self, completions: Sequence[str], references: Sequence[str]) -> dict[str, float]:
-        """Return each of `EXTRACTION_METRICS` as a mean over records, and three for each top-level field.
+    def _score(self, completion: str, reference: str) -> dict[str, float]:
+        """Return one record's `EXTRACTION_METRICS`, and those that are defined for each top-level field.
 
-        A field's metrics, such as `dose.f1`, pool the facts of all records, because most may lack the field.
-        A field that no reference fills has none.
+        `dose.precision` needs a dose in the completion, `dose.recall` one in the reference, and `dose.f1`
+        either. So the many records that rightly lack a field do not flatter it.
         """
-        pairs = list(zip(map(_read_output, completions), map(_read_output, references), strict=True))
-        scores = [self._score(*pair) for pair in pairs]
-        metrics = {name: fmean(each[name] for each in scores) for name in EXTRACTION_METRICS}
-        facts = [(_count_facts(found), _count_facts(expected)) for found, expected in pairs]
+        text, expected_text = _read_output(completion), _read_output(reference)
+        found, expected = _count_facts(text), _count_facts(expected_text)
+        scores = dict.fromkeys(EXTRACTION_METRICS, 0.0)
+        if text is not None:
+            # Finding no fact where there is none is right.
+            scores |= _compare(found, expected) or dict.fromkeys(FACT_METRICS, 1.0)
+            scores["valid_json"] = float(self._validator.is_valid(json.loads(text)))
+            scores["exact_match"] = float(text == expected_text)
         for field in self._fields:
-            own = [(_select(found, field), _select(expected, field)) for found, expected in facts]
-            if any(expected for _, expected in own):
-                metrics |= {f"{field}.{name}": value for name, value in _compare(own).items()}
-        return metrics
+            own = _compare(_select(found, field), _select(expected, field))
+            scores |= {f"{field}.{name}": value for name, value in own.items()}
+        return scores
 
-    def _score(self, found: str | None, expected: str | None) -> dict[str, float]:
-        if found is None:
-            return dict.fromkeys(EXTRACTION_METRICS, 0.0)
-        return _compare([(_count_facts(found), _count_facts(expected))]) | {
-            "valid_json": float(self._validator.is_valid(json.loads(found))),
-            "exact_match": float(found == expected),
-        }
+
+def average_scores(scores: Sequence[Mapping[str, float]], names: Iterable[str]) -> dict[str, float]:
+    """Return each named score's mean over the records that have it.
+
+    A field's metrics are there if a reference fills it, whatever a model writes, so that models compare.
+    """
+    means = {}
+    for name in names:
+        field, dot, _ = name.rpartition(".")
+        if any((f"{field}.recall" if dot else name) in each for each in scores):
+            means[name] = fmean([each[name] for each in scores if name in each] or [0.0])
+    return means
 
 
 def propose_schema(values: Sequence[tuple[Any, Hashable]], depth: int = 0) -> dict[str, Any]:
@@ -156,14 +169,7 @@ def _select(facts: _Facts, field: str) -> _Facts:
     return Counter({fact: count for fact, count in facts.items() if fact[0][:1] == (field,)})
 
 
-def _compare(pairs: Sequence[tuple[_Facts, _Facts]]) -> dict[str, float]:
-    """Score found against expected facts. Finding none where there are none is right."""
-    correct = sum((found & expected).total() for found, expected in pairs)
-    found, expected = (sum(pair[side].total() for pair in pairs) for side in (0, 1))
-    if not correct:
-        return dict.fromkeys(("f1", "precision", "recall"), float(found == expected == 0))
-    return {
-        "f1": 2 * correct / (found + expected),
-        "precision": correct / found,
-        "recall": correct / expected,
-    }
+def _compare(found: _Facts, expected: _Facts) -> dict[str, float]:
+    """Return those of `FACT_METRICS` that do not divide by zero."""
+    correct, sizes = (found & expected).total(), {"precision": found.total(), "recall": expected.total()}
+    return {name: correct / size for name, size in ({"f1": fmean(sizes.values())} | sizes).items() if size}

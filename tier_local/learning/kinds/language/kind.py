@@ -15,7 +15,6 @@ from contracts.sanitize import sanitize_text
 from contracts.task import TaskSpec
 from contracts.task.adapter import Lora
 from contracts.task.data import (
-    EXTRACTION_METRICS,
     ChatData,
     ChoicesData,
     LanguageData,
@@ -23,8 +22,10 @@ from contracts.task.data import (
     get_json_schema,
     get_label_shares,
     get_strata,
+    list_metrics,
 )
 from contracts.task.defaults import DraftSettings
+from contracts.task.training import BUILTIN_TRAINER
 from tier_local.common.devices import AttnImplementation, select_device
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.records import InvalidRecordError, Message, Record, RecordReader, sample_evenly
@@ -43,12 +44,12 @@ from tier_local.learning.kinds.language import generation, public_init
 from tier_local.learning.kinds.language.columns import detect_columns, resolve_roles
 from tier_local.learning.kinds.language.encoding import Encoder, Example
 from tier_local.learning.kinds.language.export import export_model
-from tier_local.learning.kinds.language.extraction import Extraction
+from tier_local.learning.kinds.language.extraction import Extraction, average_scores
 from tier_local.learning.kinds.language.layouts import ConversationLayout, build_synthetic_conversation
 from tier_local.learning.kinds.language.model import CausalLmModel
 from tier_local.learning.kinds.language.objectives import NextTokenObjective
 from tier_local.learning.kinds.language.sizing import estimate_step_cost
-from tier_local.learning.kinds.language.suggestions import suggest_settings
+from tier_local.learning.kinds.language.suggestions import detect_layouts, suggest_settings
 from tier_local.learning.kinds.metrics import (
     compute_risk_metrics,
     compute_text_metrics,
@@ -71,7 +72,7 @@ class CausalLm(TaskKind[Example]):
     """
 
     example_type = Example
-    proportions: ClassVar[tuple[str, ...]] = ("accuracy", "exact_match", "valid_json")
+    proportions: ClassVar[tuple[str, ...]] = ("accuracy", "exact_match", "truncated", "valid_json")
     data: LanguageData
     model_folder: Path
     _extraction: Extraction | None = None
@@ -79,9 +80,16 @@ class CausalLm(TaskKind[Example]):
     def __init__(self, data: LanguageData, model_folder: Path) -> None:
         resolve_auto_class(load_config(model_folder))
         self.model_folder, self.tokenizer = model_folder, load_tokenizer(model_folder)
-        self.data, self.encoder = data, Encoder(self.tokenizer, data)
+        self.data, self.encoder = data, Encoder.load(self.tokenizer, data, model_folder)
         if (schema := get_json_schema(data)) is not None:
             self._extraction = Extraction(schema)
+
+    @classmethod
+    def require_columns(
+        cls, files: Sequence[RowFile], columns: Mapping[str, str], *, one_row_per_person: bool
+    ) -> None:
+        """Look for the prompts, the completions and the patients."""
+        detect_layouts(files, columns, one_row_per_person=one_row_per_person)
 
     @classmethod
     def suggest(cls, request: DraftRequest) -> DraftSettings:
@@ -90,33 +98,27 @@ class CausalLm(TaskKind[Example]):
 
     def detect_layout(self, file: RowFile, columns: Mapping[str, str]) -> ConversationLayout:
         """Find the prompt and the completion, or the messages."""
-        return ConversationLayout.detect(file, columns)
+        return ConversationLayout.detect(file, self._name_image(columns))
 
     def parse_row(self, layout: ConversationLayout, fields: Mapping[str, Any]) -> tuple[bytes, str | None]:
         """Convert a row to messages, or to a text and its label."""
-        conversation = layout.parse_row(fields).normalize(self._extraction)
+        allows_null = self._extraction is not None and self._extraction.allows_null
+        conversation = layout.parse_row(fields, allows_null=allows_null).normalize(self._extraction)
         line = conversation.to_json_line(self.data)
         if roles := self.data.trainer_roles:
             line = layout.add_trainer_columns(line, fields, roles)
         return line, conversation.patient
 
     def inspect(self, record: Record) -> Inspection:
-        """Count a record's tokens."""
-        full = self.encoder.encode_untruncated(record)
-        is_skipped = self.encoder.truncate(record, full) is None
-        is_split = not is_skipped and self.encoder.needs_windows(full)
-        return Inspection(
-            tokens=self.encoder.count_tokens(full),
-            is_skipped=is_skipped,
-            is_split=is_split,
-            control_token=self.encoder.find_control_token(record),
-        )
+        """Count a record's tokens, and compare them with the stock tokenizer's."""
+        return self.encoder.inspect(record, self.encoder.encode_untruncated(record))
 
     def preview(self, layout: ConversationLayout, line: bytes, *, is_synthetic: bool) -> str:
         """Decode a record's tokens, with ⟦ and ⟧ around those in the loss mask."""
         if is_synthetic:
             conversation = build_synthetic_conversation(line, self.data, "options" in layout.columns)
-            line = conversation.to_json_line(self.data)
+            image = self.encoder.images.probe if self.encoder.images else None
+            line = replace(conversation, image=image).to_json_line(self.data)
         full = self.encoder.encode_untruncated(record := RecordReader(self.data).record(line))
         example = self.encoder.truncate(record, full)
         windows = [full] if example is None else self.encoder.split(example)
@@ -129,7 +131,8 @@ class CausalLm(TaskKind[Example]):
             tokens = row.input_ids[list(span)].tolist()
             text = self.tokenizer.decode(tokens, clean_up_tokenization_spaces=False)
             parts.append(f"⟦{text}⟧" if is_target else text)
-        return sanitize_text("".join(parts))
+        text, images = "".join(parts), self.encoder.images
+        return sanitize_text(text.replace(images.expansion.strip(), "[image]") if images else text)
 
     def require_fits(self, spec: TaskSpec) -> None:
         """Check the task's prompts and precision, and compare `max_tokens` with the model's context."""
@@ -140,6 +143,11 @@ class CausalLm(TaskKind[Example]):
                 f"data: the task's prompt contains the control token {token!r}, which training reads as "
                 "text and an exported model would not; remove it"
             )
+        if self.data.image:
+            if not isinstance(spec.adapter, Lora) or spec.training.trainer != BUILTIN_TRAINER:
+                raise InvalidInputError("data/image: a task with images needs LoRA and the built-in trainer")
+            # Fails if an image leaves no room for text.
+            self.build_synthetic_example(0)
         context_length = get_context_length(self.model_folder)
         longest = self.data.max_tokens + getattr(spec.adapter, "num_virtual_tokens", 0)
         # Beyond it, models with learned position embeddings fail, and others degrade.
@@ -237,13 +245,11 @@ class CausalLm(TaskKind[Example]):
         chosen = sample_evenly(
             range(len(test.records)), num_generated if isinstance(self.data, ChatData) else 0
         )
-        prompts = {index: self.encoder.encode_prompt(test.records[index].messages[:-1]) for index in chosen}
-        prompts = {index: prompt for index, prompt in prompts.items() if len(prompt) < self.data.max_tokens}
+        prompts = {index: self._encode_prompt(test.records[index]) for index in chosen}
+        prompts = {index: prompt for index, prompt in prompts.items() if prompt.length < self.data.max_tokens}
         conversations = [test.records[index].messages for index in prompts]
         references = [messages[-1].content.strip() for messages in conversations]
-        # Plus one for the stop token.
-        limit = min(max(map(self._count_tokens, references), default=0) + 1, self.data.max_tokens)
-        completions = self._complete(model, adapter, list(prompts.values()), [limit] * len(prompts), progress)
+        completions = self._complete(model, adapter, list(prompts.values()), progress)
         return Inference(
             losses,
             indices=np.array(list(prompts), dtype=np.int64),
@@ -254,10 +260,9 @@ class CausalLm(TaskKind[Example]):
 
     def metrics(self, outputs: NDArray[Any], targets: NDArray[Any]) -> Mapping[str, float]:
         """Return the accuracy of labels, with the risk metrics for two; or the scores of completions."""
-        if self._extraction:
-            return self._extraction.compute_metrics(list(outputs), list(targets))
         if isinstance(self.data, ChatData):
-            return compute_text_metrics(list(outputs), list(targets), are_label_sets=self.data.multi_label)
+            scores = list(map(self._score_completion, outputs, targets))
+            return average_scores(scores, list_metrics(self.data))
         risks = compute_risk_metrics(outputs, targets) if outputs.shape[1] == 2 else {}
         return {"accuracy": float((outputs.argmax(axis=1) == targets).mean())} | risks
 
@@ -265,10 +270,8 @@ class CausalLm(TaskKind[Example]):
         """Add the scores of a chat model's completions."""
         if not isinstance(self.data, ChatData):
             return super().list_scores()
-        if self._extraction:
-            return dict.fromkeys(EXTRACTION_METRICS, 1.0) | dict(super().list_scores())
-        label_sets = {"f1": 1.0} if self.data.multi_label else {}
-        return {**label_sets, "chrf": 100.0, "exact_match": 1.0, **super().list_scores()}
+        limits = {"chrf": 100.0, **super().list_scores()}
+        return {name: limits.get(name, 1.0) for name in list_metrics(self.data)}
 
     def score_examples(
         self,
@@ -294,19 +297,16 @@ class CausalLm(TaskKind[Example]):
         fitting = [index for index, each in enumerate(examples) if each.length <= self.data.max_tokens]
         for batch in filter(None, [[each] for each in fitting] if separately else [fitting]):
             prompts, references = zip(*(examples[index].split_last_turn() for index in batch), strict=True)
-            limits = list(
-                map(min, map(self._count_free_tokens, prompts), (2 * len(each) for each in references))
-            )
-            completions = self._complete(model, adapter, prompts, limits, progress)
+            completions = self._complete(model, adapter, prompts, progress)
             for index, completion, tokens in zip(batch, completions, references, strict=True):
-                reference = self.tokenizer.decode(tokens, skip_special_tokens=True).strip()
-                found = self.metrics(np.array([completion], object), np.array([reference], object))
-                scores[index] |= {name: found[name] for name in found.keys() & self.list_scores().keys()}
+                scores[index] |= self._score_completion(
+                    completion, self.encoder.decode_completion(tokens.tolist())
+                )
         return scores
 
     def detect_input_layout(self, file: RowFile, columns: Mapping[str, str]) -> ConversationLayout:
         """Find the prompt, or the messages."""
-        layout, unused = detect_columns(file, resolve_roles(columns), with_target=False)
+        layout, unused = detect_columns(file, resolve_roles(self._name_image(columns)), with_target=False)
         # Without a completion beside it, a prompt looks like a note.
         wrong, right = ("prompt", "note") if isinstance(self.data, TextData) else ("note", "prompt")
         return ConversationLayout({right if role == wrong else role: layout[role] for role in layout}, unused)
@@ -318,7 +318,7 @@ class CausalLm(TaskKind[Example]):
             layout.parse_row(fields, with_target=False), stratum=anything, choice=(anything, anything)
         )
         record = RecordReader(self.data).record(row.to_json_line(self.data))
-        prompt = Example.from_prompt(self.encoder.encode_prompt(record.messages[:-1] or record.messages))
+        prompt = self._encode_prompt(record)
         if isinstance(self.data, ChoicesData):
             example = self.encoder.truncate(record, prompt)
         else:
@@ -340,15 +340,7 @@ class CausalLm(TaskKind[Example]):
                 decode_logits(row, labels)
                 for row in torch.from_numpy(model.classify(adapter, examples, progress))
             ]
-        # One at a time, because in a batch a long prompt would run past the model's context.
-        predictions = []
-        for prompt in (example.input_ids for example in examples):
-            (text,) = self._complete(
-                model, adapter, [prompt], [self._count_free_tokens(prompt)], lambda *_: None
-            )
-            predictions.append({"prediction": text})
-            progress(len(predictions), len(examples))
-        return predictions
+        return [{"prediction": str(text)} for text in self._complete(model, adapter, examples, progress)]
 
     def generate(
         self,
@@ -359,9 +351,9 @@ class CausalLm(TaskKind[Example]):
         on_text: Callable[[str], None] | None = None,
     ) -> list[str]:
         """Complete conversations greedily. A classifier is not constrained to its labels."""
-        prompts = list(map(self.encoder.encode_prompt, conversations))
-        limits = [max_new_tokens or self._count_free_tokens(prompt) for prompt in prompts]
-        return self._complete(model, adapter, prompts, limits, lambda *_: None, on_text)
+        prompts = [Example.from_prompt(self.encoder.encode_prompt(each)) for each in conversations]
+        limits = [max_new_tokens] * len(prompts) if max_new_tokens else None
+        return list(map(str, self._complete(model, adapter, prompts, lambda *_: None, limits, on_text)))
 
     def build_canary(self, prompt: str, secret: str) -> Record:
         """Return one exchange, or in a text task one note."""
@@ -369,36 +361,51 @@ class CausalLm(TaskKind[Example]):
             return Record((Message(role="user", content=f"{prompt} {secret}"),), 0)
         return Record((Message(role="user", content=prompt), Message(role="assistant", content=secret)), 0)
 
-    def _count_tokens(self, text: str) -> int:
-        return len(self.tokenizer(text, add_special_tokens=False).input_ids)
+    def _name_image(self, columns: Mapping[str, str]) -> Mapping[str, str]:
+        if "image" in columns and not self.data.image:
+            raise InvalidInputError("--column image: the task reads no images; draft it with that column")
+        return {"image": "image", **columns} if self.data.image else columns
 
-    def _count_free_tokens(self, prompt: NDArray[np.int32]) -> int:
-        if len(prompt) >= self.data.max_tokens:
+    def _encode_prompt(self, record: Record) -> Example:
+        """Tokenize a record up to its last completion."""
+        input_ids = self.encoder.encode_prompt(record.messages[:-1] or record.messages, record.image)
+        return Example.from_prompt(input_ids, image=record.image)
+
+    def _score_completion(self, completion: str, reference: str) -> dict[str, float]:
+        assert isinstance(self.data, ChatData)
+        if self._extraction:
+            scores = self._extraction.score(completion, reference)
+        else:
+            scores = compute_text_metrics([completion], [reference], are_label_sets=self.data.multi_label)
+        return scores | {"truncated": float(getattr(completion, "is_truncated", False))}
+
+    def _count_free_tokens(self, prompt: Example) -> int:
+        """Return the one limit on a completion: what its prompt leaves of `max_tokens`."""
+        if prompt.length >= self.data.max_tokens:
             raise InvalidInputError(f"the conversation exceeds max_tokens ({self.data.max_tokens})")
-        return max(map(len, self.encoder.label_token_ids), default=self.data.max_tokens - len(prompt))
+        return max(map(len, self.encoder.label_token_ids), default=self.data.max_tokens - prompt.length)
 
     def _complete(
         self,
         model: CausalLmModel,
         adapter: Tensors | None,
-        prompts: Sequence[NDArray[np.int32]],
-        limits: Sequence[int],
+        prompts: Sequence[Example],
         progress: ProgressCallback,
+        limits: Sequence[int] | None = None,
         on_text: Callable[[str], None] | None = None,
-    ) -> list[str]:
-        """Generate at most `limits[i]` tokens after `prompts[i]`, and decode them."""
+    ) -> list[generation.Completion]:
         model.adapter.load(adapter)
         module: Any = model.adapter.module
         stop_ids = self.encoder.list_stop_tokens(module.generation_config)
-        longest = max(limits, default=1)
+        limits = limits or list(map(self._count_free_tokens, prompts))
         streamer = on_text and generation.build_streamer(self.tokenizer, on_text)
-        completions = generation.generate_completions(
-            module, prompts, longest, stop_ids, progress, streamer, model.budget
+        generated = generation.generate_completions(
+            module, prompts, limits, stop_ids, progress, streamer, model.budget, model.vision_tower
         )
-        return [
-            self.tokenizer.decode(tokens[:limit], skip_special_tokens=True).strip()
-            for tokens, limit in zip(completions, limits, strict=True)
-        ]
+        completions = [generation.Completion(self.encoder.decode_completion(each)) for each in generated]
+        for completion, tokens, limit in zip(completions, generated, limits, strict=True):
+            completion.is_truncated = len(tokens) == limit
+        return completions
 
 
 def _read_labels(

@@ -22,9 +22,11 @@ from contracts.task.data import (
 )
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.cells import has_value, match_label, parse_cell, parse_patient, parse_text
-from tier_local.learning.data.layout import Layout, describe_columns, get_nested
+from tier_local.learning.data.image_scale import store_image
+from tier_local.learning.data.image_table import DICOM_PATIENT, ImageTable
+from tier_local.learning.data.layout import Converter, Header, Layout, describe_columns, get_nested
 from tier_local.learning.data.records import InvalidRecordError
-from tier_local.learning.data.row_files import RowFile
+from tier_local.learning.data.row_files import Row, RowFile
 from tier_local.learning.kinds.fields import convert_to_json
 from tier_local.learning.kinds.language.chat_templates import join_reasoning, split_reasoning
 from tier_local.learning.kinds.language.columns import (
@@ -60,6 +62,8 @@ _WEIGHT_KEYS = ("weight", "train", "loss")
 _OPTION_KEYS = ("key", "value", "text", "label")
 _KNOWN_KEYS = frozenset((*_ROLE_KEYS, *_CONTENT_KEYS, *_REASONING_KEYS, *_TOOL_KEYS, *_WEIGHT_KEYS))
 _MEDIA = re.compile("image|audio|video")
+_IMAGE_MARKER = re.compile(r"\s*<image>\s*")
+_UNSUPPORTED_MEDIA = "has audio, video or an image; give one image per record, with --column image=NAME"
 _NO_LABELS = "none"
 _ANNOTATIONS = "answers.text"
 """SQuAD's column, which lists each annotator's answer."""
@@ -82,12 +86,14 @@ class Conversation:
         stratum: The row's stratum, if it names one.
         choice: In a multiple-choice row, the letter and text of the correct option.
         patient: The patient's identifier, if the file has such a column. It is never written to a file.
+        image: The cell with the image that precedes the first prompt, if the file has such a column.
     """
 
     turns: tuple[Turn, ...]
     stratum: str | None = None
     choice: tuple[str, str] | None = None
     patient: str | None = None
+    image: Any = None
 
     def normalize(self, extraction: Extraction | None) -> Self:
         """Apply `Extraction.normalize` to the last completion, if the task has a schema."""
@@ -103,17 +109,22 @@ class Conversation:
         `label`, where the label is matched to the task's labels ignoring case. A text task gets `text`.
 
         Raises:
-            InvalidRecordError: The row does not fit a classification task, or is not valid Unicode.
+            InvalidRecordError: The row does not fit the task, or is not valid Unicode.
         """
-        data = require_language_data(data)
+        fields = self._build_fields(data := require_language_data(data))
+        if data.image:
+            fields["image"] = store_image(convert_to_json(self.image), data.image)
+        return _json(fields)
+
+    def _build_fields(self, data: LanguageData) -> dict[str, Any]:
         if isinstance(data, TextData):
             if len(self.turns) != 1:
                 raise InvalidRecordError(
                     "note", "a text task needs one column: name it with --column note=NAME"
                 )
-            return _json({"text": self.turns[0]["content"]})
+            return {"text": self.turns[0]["content"]}
         if isinstance(data, ChatData):
-            return _json({"messages": self.turns} | ({"stratum": self.stratum} if data.strata else {}))
+            return {"messages": self.turns} | ({"stratum": self.stratum} if data.strata else {})
         turns = self.turns
         if turns and turns[0]["role"] == "system":
             if turns[0]["content"] != data.system:
@@ -128,7 +139,7 @@ class Conversation:
             )
         letter, text = self.choice or ("", turns[1]["content"])
         label = letter if letter in data.labels else match_label(text, data.labels)
-        return _json({"text": turns[0]["content"], "label": label})
+        return {"text": turns[0]["content"], "label": label}
 
 
 @dataclass(frozen=True)
@@ -160,6 +171,12 @@ class ConversationLayout(Layout):
         """
         columns, unused = detect_columns(file, resolve_roles(named))
         layout = cls(columns, unused)
+        if (
+            isinstance(images := layout.open(file), ImageTable)
+            and "patient" not in columns
+            and any(images.complete(row).get(DICOM_PATIENT) for row in Header(file).rows)
+        ):
+            layout = cls({**columns, "patient": (DICOM_PATIENT,)}, unused)
         layout = replace(layout, unused=(*unused, *layout._find_unused_message_fields(file)))
         rows = (row.fields for row in file.rows() if isinstance(row.fields, Mapping))
         completions = filter(has_value, (layout._value(fields, "completion") for fields in rows))
@@ -178,12 +195,24 @@ class ConversationLayout(Layout):
     def __str__(self) -> str:
         return f"{describe_format(self.columns)} {describe_columns(self.columns, self.unused)}"
 
-    def parse_row(self, fields: Mapping[str, Any], *, with_target: bool = True) -> Conversation:
+    def open(self, file: RowFile) -> RowFile:
+        """Return the file with the images that it names, and with their patients."""
+        if "image" not in self.columns:
+            return file
+        return ImageTable(file.path, file.format, source=file, column=self.columns["image"][0])
+
+    def read(self, file: RowFile, convert: Converter | None = None) -> Iterator[Row]:
+        """Return the rows, with their images."""
+        return self.open(file).rows()
+
+    def parse_row(
+        self, fields: Mapping[str, Any], *, with_target: bool = True, allows_null: bool = False
+    ) -> Conversation:
         """Convert a row, given as values by column name, to chat messages.
 
         Multiple-choice options are appended to the prompt. Assistant messages before the first prompt and
         user messages after the last completion are dropped. Without `with_target`, a placeholder stands in
-        for the last completion.
+        for the last completion. With `allows_null`, a completion that is null is that JSON value.
 
         Raises:
             InvalidRecordError: The prompt or completion is missing, or a field is malformed.
@@ -196,7 +225,7 @@ class ConversationLayout(Layout):
         if "messages" in self.columns and (
             "prompt" not in self.columns or has_value(self._value(fields, "messages"))
         ):
-            turns = _turns("messages", self._value(fields, "messages"), "user")
+            turns = _turns("messages", self._read_prompt(fields, "messages"), "user")
             choice = None
         else:
             options = self._options(fields)
@@ -204,6 +233,8 @@ class ConversationLayout(Layout):
             turns = [*self._history(fields), *self._prompt_turns(fields, options)]
             if choice:
                 turns.append(_turn("assistant", f"{choice[0]}. {choice[1]}"))
+            elif with_target and allows_null and self._is_null(fields):
+                turns.append(_turn("assistant", format_json(None)))
             elif with_target:
                 turns += self._completion_turns(fields)
         if not with_target and turns[-1]["role"] != "assistant":
@@ -213,7 +244,7 @@ class ConversationLayout(Layout):
             turns[-1] = _add_reasoning("reasoning", turns[-1], reasoning)
         if system and turns and turns[0]["role"] != "system":
             turns = [_turn("system", system), *turns]
-        return Conversation(tuple(turns), stratum, choice, patient)
+        return Conversation(tuple(turns), stratum, choice, patient, self._value(fields, "image"))
 
     @property
     def trainer_roles(self) -> dict[str, str]:
@@ -284,17 +315,37 @@ class ConversationLayout(Layout):
     def _text(self, fields: Mapping[str, Any], field: str) -> str:
         return parse_text(field, self._value(fields, field))
 
+    def _is_null(self, fields: Mapping[str, Any]) -> bool:
+        return {fields[name] is None for name in self.columns.get("completion", ()) if name in fields} == {
+            True
+        }
+
+    def _read_prompt(self, fields: Mapping[str, Any], role: str) -> Any:
+        """Return a prompt or messages, without the marker of the image that has a column of its own."""
+        value = self._value(fields, role)
+        if "image" not in self.columns:
+            return value
+        if not _has_turns(turns := parse_cell(value) if role == "messages" else value):
+            return _remove_image_marker(value)
+        for index, turn in enumerate(turns):
+            if isinstance(turn, Mapping) and any(
+                _turn(turn.get(key), "")["role"] == "user" for key in _ROLE_KEYS
+            ):
+                plain = {key: _remove_image_marker(turn[key]) for key in _CONTENT_KEYS if key in turn}
+                return [*turns[:index], {**turn, **plain}, *turns[index + 1 :]]
+        return turns
+
     def _prompt_turns(self, fields: Mapping[str, Any], options: Sequence[str]) -> list[Turn]:
-        prompt = self._value(fields, "prompt")
+        prompt = self._read_prompt(fields, "prompt")
         if _has_turns(prompt):
             return _turns("prompt", prompt, "user")
-        if not (text := parse_text("prompt", prompt)):
+        if not (text := parse_text("prompt", prompt)) and "image" not in self.columns:
             raise InvalidRecordError("prompt", "empty")
         if options:
             text = format_question(text, options)
         parts = (self._text(fields, "context"), text, self._text(fields, "input"))
         if MEDIA_PLACEHOLDER.search(content := "\n".join(part for part in parts if part)):
-            raise InvalidRecordError("prompt", "images, audio and video in prompts are not supported")
+            raise InvalidRecordError("prompt", _UNSUPPORTED_MEDIA)
         return [_turn("user", content)]
 
     def _history(self, fields: Mapping[str, Any]) -> list[Turn]:
@@ -419,6 +470,18 @@ def _join_text_parts(content: object) -> object:
     return content
 
 
+def _remove_image_marker(content: Any) -> Any:
+    """Remove the first of LLaVA's `<image>`, or of TRL's empty `{"type": "image"}`."""
+    if isinstance(content, list):
+        markers = [at for at, part in enumerate(content) if _is_image_marker(part)]
+        return [part for at, part in enumerate(content) if at not in markers[:1]]
+    return _IMAGE_MARKER.sub("\n", content, count=1).strip() if isinstance(content, str) else content
+
+
+def _is_image_marker(part: object) -> bool:
+    return isinstance(part, Mapping) and {key: part[key] for key in part if part[key]} == {"type": "image"}
+
+
 def _is_text(part: object) -> bool:
     return isinstance(part, Mapping) and part.get("type", "text") == "text" and "text" in part
 
@@ -478,7 +541,7 @@ def _parse_turn(field: str, message: Mapping[str, Any]) -> Turn:
         or (isinstance(parts, list) and any(map(_is_media, parts)))
         or (turn["role"] == "user" and MEDIA_PLACEHOLDER.search(str(content)))
     ):
-        raise InvalidRecordError(field, "images, audio and video in messages are not supported")
+        raise InvalidRecordError(field, _UNSUPPORTED_MEDIA)
     is_learnt = turn["role"] == "assistant"
     if turn["role"] in ("tool", "function") or any(map(message.get, _TOOL_KEYS)):
         raise InvalidRecordError(field, "tool calls and their results are not supported")

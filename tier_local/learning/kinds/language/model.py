@@ -40,6 +40,7 @@ from tier_local.learning.kinds.language.encoding import (
     sort_by_length,
 )
 from tier_local.learning.kinds.language.objectives import TargetPositions, build_objective
+from tier_local.learning.kinds.language.vision import VisionTower
 from tier_local.learning.models.blocks import get_blocks
 from tier_local.learning.models.language_model import LanguageModel, load_model
 from tier_local.learning.training.adapters import attach
@@ -87,7 +88,8 @@ class CausalLmModel(TaskModel[Example]):
         self._objective = build_objective(encoder, get_label_shares(spec.data))
         model, self.adapter = self._load(folder, device, attn_implementation)
         self.dtype, self.budget = model.dtype, TokenBudget(DEFAULT_MICRO_BATCH_TOKENS)
-        self._model = LanguageModel(model, self.adapter.module)
+        self.vision_tower = encoder.images and VisionTower(model, encoder.images, spec.base_model.precision)
+        self._model = LanguageModel(model, self.adapter.module, self.vision_tower)
         self._model.enable_packing()
         self._activations = self._create_cache(list(get_blocks(model))[: self.adapter.first_block])
         self._training_groups: Groups | None = None
@@ -138,7 +140,7 @@ class CausalLmModel(TaskModel[Example]):
         positions = self._objective.target_positions(padded)
         budget = self.budget.copy() if self._spec.isolates_patients else self.budget
         hidden_BTH = (
-            self._model.hidden_states(self._input_ids(padded))
+            self._run_decoder(padded)
             if self._activations is None or self._training_groups is None
             else self._activations.hidden_states(batch, self._training_groups, budget)
         )
@@ -249,7 +251,7 @@ class CausalLmModel(TaskModel[Example]):
                     layer.register_forward_pre_hook(lambda each, args: latest.update({each: args[0]}))
                 )
             for _, batch in batches_by_length(rows, _COLLECTION_BATCH_TOKENS):
-                self._model.hidden_states(self._input_ids(batch))
+                self._run_decoder(batch)
                 positions = self._objective.target_positions(batch)
                 for name, layer in layers.items():
                     inputs_BTH = latest.pop(layer).reshape(*batch.input_ids.shape, -1)
@@ -309,9 +311,7 @@ class CausalLmModel(TaskModel[Example]):
         """Evaluate some of the rows in one pass, with the loaded adapter."""
         batch = Batch.collate(chosen := [rows[index] for index in indices])
         hidden_BTH = (
-            self._model.hidden_states(self._input_ids(batch))
-            if self._activations is None
-            else self._activations.hidden_states(chosen)
+            self._run_decoder(batch) if self._activations is None else self._activations.hidden_states(chosen)
         )
         positions, losses, label_logits = self._objective.target_positions(batch), [], []
         for _, scores, targets_N in self._score_chunks(_gather(hidden_BTH, positions), positions):
@@ -332,8 +332,8 @@ class CausalLmModel(TaskModel[Example]):
             model.activation_checkpointing_enable({"use_reentrant": False})
         return model, attach(model, self._spec.adapter)
 
-    def _input_ids(self, batch: Batch) -> Tensor:
-        return torch.from_numpy(batch.input_ids)
+    def _run_decoder(self, batch: Batch) -> Tensor:
+        return self._model.hidden_states(torch.from_numpy(batch.input_ids), batch.images)
 
     @contextmanager
     def _without_input_casts(self) -> Iterator[None]:

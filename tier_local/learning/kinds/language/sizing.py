@@ -6,7 +6,9 @@ from typing import Any, NamedTuple
 from contracts.task import TaskSpec
 from contracts.task.adapter import LayerIndices
 from contracts.task.data import require_language_data
+from contracts.task.images import ImageSettings
 from tier_local.learning.kinds.language.model import LOGITS_CHUNK_SIZES
+from tier_local.learning.kinds.language.vision import FEATURE_CACHE_BYTES
 from tier_local.learning.models.blocks import resolve_block_indices
 from tier_local.learning.models.model_size import (
     build_empty_model,
@@ -54,6 +56,10 @@ def estimate_step_cost(spec: TaskSpec, folder: Path) -> StepCost:
         # A copy of each whole matrix, with its gradient.
         state_bytes += 4 * number_bytes * text.vocab_size * text.hidden_size
 
+    tower_bytes = (
+        _estimate_tower_bytes(model.config.vision_config, data.image, number_bytes) if data.image else 0
+    )
+
     def estimate_peak(tokens: int) -> int:
         if training.gradient_checkpointing:
             # Only each block's input is kept, and the blocks are recomputed one at a time.
@@ -62,7 +68,9 @@ def estimate_step_cost(spec: TaskSpec, folder: Path) -> StepCost:
             kept, working = blocks * block_bytes, _BACKWARD_SHARE * block_bytes
         logits_bytes: int = min(tokens, LOGITS_CHUNK_SIZES["cuda"]) * text.vocab_size * _BYTES_PER_LOGIT
         # Adam's step comes after the passes, and needs one more copy of the adapter.
-        return int(state_bytes + max(tokens * kept + max(tokens * working, logits_bytes), adapter_bytes))
+        # The vision tower runs before the decoder, on one image at a time.
+        passes_bytes = max(tokens * kept + max(tokens * working, logits_bytes), tower_bytes)
+        return int(state_bytes + max(passes_bytes, adapter_bytes))
 
     rows = min(training.micro_batch_size or training.batch_size, training.batch_size)
     length = data.max_tokens + getattr(spec.adapter, "num_virtual_tokens", 0)
@@ -74,9 +82,18 @@ def estimate_step_cost(spec: TaskSpec, folder: Path) -> StepCost:
         estimate_peak(length),
         # Measured on SmolLM2-135M: freed memory that is not reused amounts to all blocks' activations, even
         # with gradient checkpointing.
-        estimate_peak(tokens) + tokens * blocks * block_bytes,
+        estimate_peak(tokens) + tokens * blocks * block_bytes + (FEATURE_CACHE_BYTES if data.image else 0),
         operations / _CORE_OPERATIONS_PER_S,
     )
+
+
+def _estimate_tower_bytes(config: Any, image: ImageSettings, number_bytes: int) -> int:
+    """Estimate the peak of a vision tower's forward pass: the pixels, and one block's widest tensors."""
+    side = getattr(config, "image_size", image.image_size)
+    # Qwen2-VL names the widths differently.
+    hidden = getattr(config, "embed_dim", config.hidden_size)
+    width = 3 * getattr(config, "intermediate_size", 4 * hidden) + 6 * hidden
+    return int(number_bytes * ((side / config.patch_size) ** 2 * width + 6 * side**2))
 
 
 def _count_trained_blocks(spec: TaskSpec, model: Any) -> int:

@@ -6,18 +6,19 @@ length.
 """
 
 from collections import Counter
-from collections.abc import Hashable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal
 
 import numpy as np
 from pydantic import PositiveInt
-from transformers import PreTrainedTokenizerFast
 
 from contracts.spec_model import SpecModel
 from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData, get_json_schema
 from contracts.task.defaults import DraftSettings, get_setting, merge_settings
+from contracts.task.images import MAX_IMAGE_SIZE, ImageSettings
 from tier_local.common.errors import InvalidInputError, RecordsTooLongError
 from tier_local.learning.data.cells import merge_spellings, normalize_label
 from tier_local.learning.data.disclosure import (
@@ -27,17 +28,22 @@ from tier_local.learning.data.disclosure import (
     sum_records,
 )
 from tier_local.learning.data.identifier_columns import require_known_patients
+from tier_local.learning.data.image_scale import propose_scale, propose_size
+from tier_local.learning.data.layout import PATIENT_COLUMNS, Header, Layout
+from tier_local.learning.data.pixels import Pixels
 from tier_local.learning.data.records import (
     MAX_RECORD_BYTES,
     InvalidRecordError,
     Message,
     Record,
     RecordReader,
+    sample_evenly,
 )
 from tier_local.learning.data.row_files import RowFile
 from tier_local.learning.data.trainer_columns import infer_column_types
-from tier_local.learning.kinds.base import DraftRequest, review_control_tokens
+from tier_local.learning.kinds.base import DraftRequest, Inspection, review_tokens
 from tier_local.learning.kinds.features import fit_max_tokens, round_shares
+from tier_local.learning.kinds.fields import convert_to_json
 from tier_local.learning.kinds.language.chat_templates import split_reasoning
 from tier_local.learning.kinds.language.encoding import Encoder, Example
 from tier_local.learning.kinds.language.extraction import Extraction, parse_structure, propose_schema
@@ -60,7 +66,9 @@ _MAX_NAMES = 1000
 _MAX_NAME_CHARACTERS = 80
 _MAX_SYSTEM_CHARACTERS = 10_000
 _MAX_LABELS_IN_PROMPT = 20
-_SAMPLE_RECORDS = 2000
+_SAMPLE_RECORDS, _SAMPLE_IMAGES = 2000, 200
+_IMAGE_SIZE = 448
+"""For a vision tower that takes any size. Qwen-VL makes about 256 tokens of it."""
 _MAX_COMPLETION_TOKENS = 1024
 """Completion tokens that a draft leaves room for. Memory grows with length; the rest gets more windows."""
 _MIN_COVERAGE = 0.9
@@ -98,12 +106,15 @@ class _DatasetStats:
     strata: Tally[str] = field(default_factory=Tally)
     structured: list[tuple[Any, Hashable]] = field(default_factory=list)
     """The completions that are JSON objects or lists, each with its patient."""
+    images: dict[Hashable, Any] = field(default_factory=dict)
+    """The cell with each patient's first image."""
 
     def add(self, conversation: Conversation, patient: Hashable) -> None:
         """Count one record."""
         turns = conversation.turns
         systems = [str(turn["content"]) for turn in turns if turn["role"] == "system"]
         self.records[patient] += 1
+        self.images.setdefault(patient, conversation.image)
         self.options += conversation.choice is not None
         self.multi_turn += len(turns) - len(systems) > 2
         self.reasoning += bool(split_reasoning(str(turns[-1]["content"]))[0])
@@ -146,7 +157,7 @@ class _Sample:
         examples: The records, at their full length.
         lengths: For each patient, the tokens of the longest record and of its prompt.
         added_tokens: The tokenizer's added tokens that enough patients' records contain.
-        control_tokens: For each example, a control token in its text.
+        inspections: The facts about each example.
         rejected: The number of other sampled records, by the reason why they are unusable.
     """
 
@@ -154,7 +165,7 @@ class _Sample:
     examples: list[Example]
     lengths: list[tuple[int, int]]
     added_tokens: set[int]
-    control_tokens: list[str | None]
+    inspections: list[Inspection]
     rejected: Counter[str]
 
     def mostly_fits(self, max_tokens: int) -> bool:
@@ -197,6 +208,27 @@ def suggest_settings(request: DraftRequest) -> DraftSettings:
     )
 
 
+def detect_layouts(
+    files: Sequence[RowFile], columns: Mapping[str, str], *, one_row_per_person: bool
+) -> dict[RowFile, ConversationLayout]:
+    """Find the roles of each file's columns. Raises `InvalidInputError` with all that a draft lacks."""
+    layouts, known, problems = {}, dict[RowFile, Layout](), []
+    for file in files:
+        try:
+            known[file] = layouts[file] = ConversationLayout.detect(file, columns)
+        except InvalidInputError as error:
+            problems.append(str(error))
+            patient = columns.get("patient") or Header(file).find(PATIENT_COLUMNS)
+            known[file] = Layout({"patient": (patient,)} if patient else {})
+    try:
+        require_known_patients(known, one_row_per_person=one_row_per_person)
+    except InvalidInputError as error:
+        problems.append(str(error))
+    if problems:
+        raise InvalidInputError(".\nAlso, ".join(problems))
+    return layouts
+
+
 def _adapt_top_blocks(model: Path, count: int) -> DraftSettings:
     total = load_config(model).get_text_config().num_hidden_layers
     if type(count) is not int or not 1 <= count <= total:
@@ -223,25 +255,31 @@ def _assume_chats(model: Path) -> DraftSettings:
 
 def _fit_records(request: DraftRequest, model: Path) -> DraftSettings:
     tokenizer = load_tokenizer(model)
-    layouts = {file: ConversationLayout.detect(file, request.columns) for file in request.files}
-    require_known_patients(layouts, one_row_per_person=request.one_row_per_person)
+    layouts = detect_layouts(request.files, request.columns, one_row_per_person=request.one_row_per_person)
     roles = frozenset(role for layout in layouts.values() for role in layout.columns)
     stats, rejected = _DatasetStats(roles=roles), Counter[str]()
     for number, conversation in enumerate(_conversations(layouts, rejected)):
         stats.add(conversation, conversation.patient or number)
     require_enough_patients(len(stats.records), rejected)
+    options = dict(request.settings["data"].get("options", {}))
+    image = _propose_images(stats, options, model, request.warn) if "image" in roles else None
+    data = _build_data_spec(stats, get_setting(request.settings, "data.system"), image)
     try:
-        sample = _sample_records(stats, "model", tokenizer, layouts)
+        sample = _sample_records(stats, Encoder.load(tokenizer, data, model), layouts)
     except InvalidInputError as error:
+        if image:
+            raise
         if stats.reasoning and tokenizer.chat_template is not None:
             raise InvalidInputError(f"the base model cannot learn the records' reasoning: {error}") from error
-        sample = _sample_records(stats, "plain", tokenizer, layouts)
-    for warning in review_control_tokens(sample.control_tokens):
+        plain = Encoder(tokenizer, data.model_copy(update={"template": "plain"}))
+        sample = _sample_records(stats, plain, layouts)
+    for warning in review_tokens(sample.inspections):
         request.warn(warning)
     data = sample.encoder.data
     section = {"kind": data.kind, **data.model_dump(exclude_defaults=True)}
     # The user's options become keys of their own.
-    section |= _fit_length(request, sample, get_context_length(model)) | {"options": None}
+    section |= _fit_length(request, parse_options(_Options, options), sample, get_context_length(model))
+    section["options"] = None
     if isinstance(data, ChoicesData):
         section["prompt"] = data.prompt
         if len(set(map(normalize_label, data.labels))) < len(data.labels):
@@ -267,9 +305,10 @@ def _fit_records(request: DraftRequest, model: Path) -> DraftSettings:
     }
 
 
-def _fit_length(request: DraftRequest, sample: _Sample, context_length: int | None) -> dict[str, object]:
+def _fit_length(
+    request: DraftRequest, options: _Options, sample: _Sample, context_length: int | None
+) -> dict[str, object]:
     """Choose `max_tokens` and `too_long`, and report longer records. Only the user chooses to cut them."""
-    options = parse_options(_Options, request.settings["data"].get("options", {}))
     is_classifier, too_long = bool(sample.encoder.data.labels), options.too_long
     if is_classifier and too_long == "split":
         raise InvalidInputError("a classifier has no windows; set too_long to cut or skip")
@@ -315,19 +354,33 @@ def _suggest_max_tokens(sample: _Sample) -> int:
     return _LONG_TAIL_FACTOR * rounded if has_long_tail else rounded
 
 
+def _propose_images(
+    stats: _DatasetStats, options: dict[str, Any], model: Path, warn: Callable[[str], None]
+) -> ImageSettings:
+    """Choose the window and the size. The user's choices are taken out of `options`."""
+    given = {key: options.pop(key) for key in ImageSettings.model_fields if key in options}
+    files, sizes = [], []
+    for cell in sample_evenly(list(stats.images.values()), _SAMPLE_IMAGES):
+        with suppress(InvalidRecordError):
+            sizes.append(max(Pixels.decode("image", file := convert_to_json(cell)).values.shape[:2]))
+            files.append(file)
+    if not files:
+        raise InvalidInputError("the image column holds no image in PNG, JPEG or DICOM, and no path to one")
+    # A larger image would only be scaled down again.
+    native = getattr(getattr(load_config(model), "vision_config", None), "image_size", _IMAGE_SIZE)
+    size = propose_size(sizes, min(native, MAX_IMAGE_SIZE))
+    return parse_options(ImageSettings, {"image_size": size} | propose_scale(files, given, warn))
+
+
 def _sample_records(
-    stats: _DatasetStats,
-    template: Literal["model", "plain"],
-    tokenizer: PreTrainedTokenizerFast,
-    layouts: Mapping[RowFile, ConversationLayout],
+    stats: _DatasetStats, encoder: Encoder, layouts: Mapping[RowFile, ConversationLayout]
 ) -> _Sample:
-    """Build the `data` section, and tokenize a sample of the records with it."""
-    data = _build_data_spec(stats, template)
-    encoder, reader = Encoder(tokenizer, data), RecordReader(data)
+    """Tokenize a sample of the records."""
+    reader = RecordReader(data := encoder.data)
     longest, rejected, used = dict[Hashable, tuple[int, int]](), Counter[str](), Tally[int]()
-    examples, control_tokens = [], []
+    examples, inspections = [], []
     extraction = None if (schema := get_json_schema(data)) is None else Extraction(schema)
-    stride, added = stats.records.total() // _SAMPLE_RECORDS + 1, set(tokenizer.added_tokens_decoder)
+    stride, added = stats.records.total() // _SAMPLE_RECORDS + 1, set(encoder.tokenizer.added_tokens_decoder)
     for number, conversation in enumerate(_conversations(layouts, Counter())):
         patient = conversation.patient or number
         # One patient's many records must not crowd the others out of the sample.
@@ -340,13 +393,13 @@ def _sample_records(
             rejected[str(error)] += 1
             continue
         examples.append(example)
-        control_tokens.append(encoder.find_control_token(record))
+        inspections.append(encoder.inspect(record, example))
         prompt_length = int(example.loss_mask.argmax()) if example.loss_mask.any() else example.length
         longest[patient] = max(longest.get(patient, (0, 0)), (encoder.count_tokens(example), prompt_length))
         for token in added.intersection(example.input_ids.tolist()):
             used.add(token, patient)
     require_enough_patients(len(longest), rejected)
-    return _Sample(encoder, examples, list(longest.values()), used.find_shared(), control_tokens, rejected)
+    return _Sample(encoder, examples, list(longest.values()), used.find_shared(), inspections, rejected)
 
 
 def _conversations(
@@ -354,7 +407,7 @@ def _conversations(
 ) -> Iterator[Conversation]:
     """Yield the rows that can be parsed, and count the others by reason in `rejected`."""
     for file, layout in layouts.items():
-        for row in file.rows():
+        for row in layout.read(file):
             try:
                 conversation = layout.parse_row(row.require_fields())
                 # Reject text that cannot be encoded; it could not be written to the draft either.
@@ -372,15 +425,18 @@ def _select_names(shared: set[str], names: Counter[str], records: int) -> tuple[
     return tuple(common) if 2 <= len(common) <= _MAX_NAMES and covered >= _MIN_COVERAGE * records else None
 
 
-def _build_data_spec(stats: _DatasetStats, template: Literal["model", "plain"]) -> LanguageData:
+def _build_data_spec(stats: _DatasetStats, system: str | None, image: ImageSettings | None) -> LanguageData:
     """Build the spec's `data` section, without a token limit."""
     if "note" in stats.roles:
+        if system:
+            raise InvalidInputError("raw text has no prompts, so omit --system")
         return TextData(kind="text", max_tokens=_UNLIMITED_TOKENS)
     labels = stats.labels()
     if labels is None:
         return ChatData(
             kind="chat",
-            template=template,
+            system=system,
+            image=image,
             max_tokens=_UNLIMITED_TOKENS,
             strata=_select_names(
                 stats.strata.find_shared(), stats.strata.count_rows(), sum_records(stats.records)
@@ -397,10 +453,10 @@ def _build_data_spec(stats: _DatasetStats, template: Literal["model", "plain"]) 
         hint = f"\n\nAnswer with one of: {', '.join(labels)}."
     return ChoicesData(
         kind="choices",
-        template=template,
+        image=image,
         max_tokens=_UNLIMITED_TOKENS,
-        system=stats.system or None,
-        prompt="{text}" + hint,
+        system=system or stats.system or None,
+        prompt="{text}" + (hint if stats.roles & {"prompt", "messages"} else hint.lstrip()),
         labels=labels,
         stratum_weights=round_shares({label: counts[label] for label in labels}),
     )

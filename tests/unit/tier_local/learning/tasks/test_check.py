@@ -117,7 +117,7 @@ def test_check_and_trainer_agree_on_odd_records(
     tmp_path: Path, data: Any, template: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # That rule judges a whole file, and each of these has one record.
-    monkeypatch.setattr("tier_local.learning.tasks.check.review_control_tokens", lambda _: [])
+    monkeypatch.setattr("tier_local.learning.tasks.check.review_tokens", lambda _: [])
     tokenizer = make_tokenizer(template)
     raw, written = tmp_path / "raw", tmp_path / "written"
     taken = 0
