@@ -94,6 +94,7 @@ nav:
           - how-to/risks.md
           - how-to/survival.md
           - how-to/extraction.md
+          - how-to/images.md
           - how-to/study-report.md
           - how-to/continue.md
           - how-to/serve.md

@@ -34,6 +34,9 @@ CATALOG = {
     "hospital": CommandInfo(
         _OPERATORS, "Run a hospital's site; manage its policy and privacy budget.", "hospital"
     ),
+    "gpu-check": CommandInfo(
+        _OPERATORS, "Test training on this machine's GPU, and write a report.", "hospital"
+    ),
     "node": CommandInfo(_OPERATORS, "Set up and run a network's node.", "node"),
     "hub": CommandInfo(_ADMINS, "Set up, check, run, back up and upgrade the hub.", "hub"),
     "admin": CommandInfo(_ADMINS, "Invite and approve networks; give people access.", "hub"),

@@ -22,7 +22,7 @@ def build_record(words: list[str], tags: list[str]) -> Row:
 
 
 def read_part(path: Path, part: str) -> list[Row]:
-    """Read `train`, `devel` or `test`, from a folder of CoNLL files or a table of `part`, `words` and `tags`."""
+    """Read `train` or `test`, from a folder of CoNLL files or a table of `part`, `words` and `tags`."""
     if not path.is_dir():
         return read_rows(
             path, lambda row: build_record(row["words"], row["tags"]) if row["part"] == part else None

@@ -5,33 +5,18 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import collegium
-from examples.common.conversations import build_conversation, generate_conversations, read_medquad
-from examples.common.datasets import Row, find_file, read_rows, sample, split
+from examples.common.conversations import generate_conversations
+from examples.common.datasets import sample, split
 from examples.common.experiment import Comparison, Options, Result, run_experiment
+from examples.common.medical_exams import PARTITIONS, find_exams, read_training_set
 
 HERE = Path(__file__).resolve().parent
-TASK_FILE = HERE / "task.toml"
-PARTITIONS = 20
 TERMS = {"proposers": 2, "voters": 3}
 TRAINED_ALONE = ("network-1", "network-2")
 """The partitions are identically distributed, so a few stand for all."""
 QUESTIONS = 100
 """Per benchmark."""
-BENCHMARKS = {
-    "PubMedQA": "^pubmedqa.*test",
-    "MedMCQA": "^medmcqa.*validation",
-    "MedQA": "^medqa.*test",
-    "CareQA": "^careqa",
-}
 BOARD_ROUNDS, BOARD_MIB = 200, 1418
-
-
-def read_training_set(folder: Path) -> list[Row]:
-    """Read the leaderboard's Medical Meadow flashcards, or MedQuAD."""
-    path = find_file(folder, "flashcards|medquad")
-    if path.is_dir():
-        return read_medquad(path)
-    return read_rows(path, lambda row: build_conversation(row["input"], row["output"]))
 
 
 def generate_exam(file: Path) -> Path:
@@ -51,11 +36,11 @@ def run(options: Options) -> Iterator[Result]:
     """Fine-tune SmolLM2 on 20 partitions, two per round, and evaluate it on four medical benchmarks."""
     if options.data:
         rows = read_training_set(options.data)
-        exams = {name: find_file(options.data, pattern) for name, pattern in BENCHMARKS.items()}
+        exams = find_exams(options.data)
     else:
         rows, exams = generate_conversations(100), {"MedQA": generate_exam(options.out / "exam.jsonl")}
     train, test = split(rows, 0.02)
-    task = options.load_task(TASK_FILE)
+    task = options.load_task(HERE / "task.toml")
     trained = options.simulate(task, train, networks=PARTITIONS, terms=TERMS, baselines=TRAINED_ALONE)
     unseen = trained.evaluate(sample(test, QUESTIONS), num_generated=0)
     yield Comparison("Unseen answers: loss in nats per token", unseen, "loss_nats")

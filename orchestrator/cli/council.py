@@ -40,7 +40,7 @@ from contracts.protocol.governance_actions import (
 )
 from contracts.protocol.signatures import derive_address, new_private_key
 from contracts.sanitize import sanitize_line
-from orchestrator.cli.client import Hub, TokenFileOption, UrlOption, open_hub
+from orchestrator.cli.client import TokenFileOption, UrlOption, open_hub
 from orchestrator.cli.inputs import (
     TaskOption,
     parse_address,
@@ -59,9 +59,8 @@ if TYPE_CHECKING:
 app = CommandGroup(help="Governance actions. Each needs the signatures of k of the n council members.")
 treasury_app = app.add_group("treasury", "Fund tasks and settle payouts directly on chain, without the hub.")
 
-DeploymentOption = Annotated[
-    Path, typer.Option(envvar="COLLEGIUM_DEPLOYMENT_FILE", help="Your own copy of the deployment file.")
-]
+_DEPLOYMENT = typer.Option(envvar="COLLEGIUM_DEPLOYMENT_FILE", help="Your own copy of the deployment file.")
+DeploymentOption = Annotated[Path, _DEPLOYMENT]
 RpcUrlOption = Annotated[str, typer.Option(envvar="COLLEGIUM_RPC_URL", help="The chain's JSON-RPC URL.")]
 PayerOption = Annotated[
     Path,
@@ -147,22 +146,14 @@ def draft(
     return _write(out, GovernanceActionFile(action=action))
 
 
-@app.result_command("list")
-def list_actions(
-    api: Hub,
-    status: Annotated[
-        str | None, typer.Option(help="Filter by status; `waiting` lists those that lack signatures.")
-    ] = None,
-) -> CommandResult:
-    """List the governance actions stored at the hub, newest first."""
-    return list_result(api.actions(status), action_line, "no governance actions found")
-
-
 @app.result_command("show")
 def show(
-    action: Annotated[str, typer.Argument(help="An action's file, or its digest at the hub.")],
-    deployment: DeploymentOption,
     hub: OpenHub,
+    action: Annotated[str | None, typer.Argument(help="An action's file, or its digest at the hub.")] = None,
+    status: Annotated[
+        str | None, typer.Option(help="List only these; `waiting` are those that lack signatures.")
+    ] = None,
+    deployment: Annotated[Path | None, _DEPLOYMENT] = None,
     spec: SpecOption = None,
     typed_data: Annotated[
         bool, typer.Option("--typed-data", help="Print the EIP-712 typed data for a wallet to sign.")
@@ -170,7 +161,11 @@ def show(
     out: Annotated[Path | None, typer.Option(help="Save the action in this file.")] = None,
     spec_out: Annotated[Path | None, typer.Option(help="Save the spec of its new task in this file.")] = None,
 ) -> CommandResult:
-    """Describe what a governance action does and who has signed it. With a file, it works offline."""
+    """List the hub's governance actions, or describe one and who has signed it. A file needs no hub."""
+    if action is None and not (spec or typed_data or out or spec_out):
+        return list_result(hub().actions(status), action_line, "no governance actions found")
+    if action is None or deployment is None or status:
+        raise bad_input("give either only --status, or an action and --deployment", "bad_usage")
     reviewed = _load_action(action, deployment, spec, hub)
     if spec_out is not None:
         if reviewed.spec is None:

@@ -149,7 +149,7 @@ def test_task_is_created_and_approved_through_the_hub(
             assert is_referenced(unit, DEFAULT_TERMS.initial_adapter_digest), (
                 "it is kept while the action is pending"
             )
-        assert [each["action"] for each in run("council list --status waiting")["items"]] == [digest]
+        assert [each["action"] for each in run("council show --status waiting")["items"]] == [digest]
         assert_fails(f"{create} --term round=7", 2, "terms.round")
         run(f"council show {digest} --out a.json --spec-out spec.json")
         spec = build_spec()
@@ -170,7 +170,7 @@ def test_task_is_created_and_approved_through_the_hub(
         cancel = GovernanceActionResponse.model_validate(run("api cancel_task task=1 --token-file admin"))
         assert cancel.file.action.call == Cancel(task=1)
         run(f"api discard_action digest={cancel.action} --token-file admin")
-        assert len(run("council list")["items"]) == 1
+        assert len(run("council show")["items"]) == 1
         monkeypatch.setattr(Client, "action", lambda *_: cancel.model_copy(update={"action": digest}))
         assert_fails(f"council show {digest} --out swapped", 1, cancel.action)
         assert_fails(f"council sign {digest} --key-file a --yes", 1, cancel.action)

@@ -64,7 +64,7 @@ def test_new_hub_passes_the_doctor(deployed: Consortium) -> None:
 
 
 def test_profile_never_sends_its_token_to_another_url(deployed: Consortium) -> None:
-    council, command = deployed.machines["council"], "collegium --profile ~/ADA/consortium council list"
+    council, command = deployed.machines["council"], "collegium --profile ~/ADA/consortium council show"
     council.run(command)
     assert council.attempt(f"{command} --url https://chain.example.org")[0] == 2
 

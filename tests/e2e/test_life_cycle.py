@@ -155,7 +155,7 @@ def play_further_task(parties: Parties, folder: Path) -> int:
     parties.wait_for("the task's template", lambda: len(list(hub.client.task_templates())) == 2)
     assert sum(each.asks_for_counts for each in hub.client.task_templates()) == 1, "only the admin's own"
     for member in MEMBERS[:THRESHOLD]:
-        (action,) = run_command("council", "list", "--status=waiting")["items"]
+        (action,) = run_command("council", "show", "--status=waiting")["items"]
         keys = f"--deployment={layout.deployment}", f"--key-file={layout.council_key(member)}"
         run_command("council", "sign", action["action"], *keys, "--yes")
 

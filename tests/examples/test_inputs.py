@@ -6,6 +6,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pandas as pd
 import pytest
 
@@ -97,11 +98,19 @@ def test_tables(tmp_path: Path) -> None:
     assert (last["site"], last["trestbps"], last["oldpeak"], last["label"]) == ("va", None, 0.5, "disease")
 
 
-def test_the_llama_task_is_valid() -> None:
-    assert (
-        Task.load(REPOSITORY / "examples/flowertune-medical/llama-3.1-8b.toml").spec.base_model.precision
-        == "nf4"
-    )
+def test_the_medgemma_task_is_valid() -> None:
+    assert Task.load(REPOSITORY / "examples/chest-xray/medgemma.toml").spec.data.image
+
+
+def test_ncbi_and_medmnist(tmp_path: Path) -> None:
+    def read_test(example: str, path: Path) -> Any:
+        return runpy.run_path(str(REPOSITORY / "examples" / example / "run.py"))["read_part"](path, "test")
+
+    (tmp_path / "test.tsv").write_text("Lung\tB-Disease\ncancer\tI-Disease\nkills\tO\n\nNo\tO\n\n")
+    found = [row["completion"]["diseases"] for row in read_test("disease-extraction", tmp_path)]
+    assert found == [["Lung cancer"], []]
+    np.savez(tmp_path / "x.npz", test_images=np.ones((1, 2, 2), np.uint8), test_labels=[[1]])
+    assert read_test("chest-xray", tmp_path / "x.npz") == [{"image": [[1, 1], [1, 1]], "label": "pneumonia"}]
 
 
 def test_the_test_set_shares_no_group_with_the_rest() -> None:

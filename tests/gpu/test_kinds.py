@@ -1,5 +1,6 @@
 """Every built-in kind is drafted, trained, voted on, resumed, evaluated and exported on a GPU."""
 
+import gc
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -15,6 +16,7 @@ import torch
 import collegium
 from contracts.task import TaskSpec
 from deploy.demo import random_llama
+from tests.integration.tier_local.learning.kinds.language import test_images
 from tests.support import kind_data
 from tests.support.workers import ignore
 from tier_local.learning.evaluation.leakage_audit import LeakageAudit
@@ -219,3 +221,29 @@ def test_leakage_is_audited(case: Case, tmp_path: Path) -> None:
     records = load_records(kind, case.rows, task.columns, ignore)
     with expect_gpu_use():
         assert LeakageAudit(spec, task.model_cache, records, 1).run(None, 1, ignore).members
+
+
+@pytest.mark.parametrize(
+    ("family", "precision"), [("idefics3", "float32"), ("gemma3", "bfloat16"), ("qwen3_vl", "nf4")]
+)
+def test_images_with_text_match_the_cpu_and_fit_the_estimate(
+    tmp_path: Path, family: str, precision: str
+) -> None:
+    rows = test_images.build_rows(12, has_labels=False)
+    task = test_images.draft(tmp_path, rows, family, precision=precision)
+    task = task.update(training={"steps": 2, "inner_rounds": 1, "epochs": None})
+    built, kind = task.build(tmp_path / "task"), task.load_kind()
+    parent = built.spec.manifest.decode(built.adapter_file.read_bytes())
+    examples = [*kind.encode(task.check(rows[:2]).records).examples, kind.build_synthetic_example(0)]
+    gc.collect()
+    torch.cuda.reset_peak_memory_stats()
+    before_bytes, losses = torch.cuda.memory_allocated(), []
+    for device in ("cpu", "cuda"):
+        learner = Learner(kind, built.spec, 1, torch.device(device))
+        trained = learner.train(parent, examples, "1", 1, lambda *_: None).tensors
+        losses.append(learner.score(trained, examples[:1], lambda *_: None, True)[0]["loss_nats"])
+    assert losses[1] == pytest.approx(losses[0], rel=0.05)
+    cost = kind.estimate_cost(built.spec)
+    assert (
+        torch.cuda.max_memory_allocated() - before_bytes <= cost["weight_bytes"] + cost["step_memory_bytes"]
+    )

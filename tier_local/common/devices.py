@@ -91,6 +91,13 @@ def select_device(setting: DeviceSetting) -> "torch.device":
     return device
 
 
+def has_bfloat16(device: "torch.device") -> bool:
+    """Return False for a GPU that is older than Ampere, such as the T4, and would only emulate it."""
+    import torch
+
+    return device.type != "cuda" or torch.cuda.get_device_properties(device).major >= 8
+
+
 def configure_determinism(device: "torch.device") -> None:
     """Make this process prefer deterministic kernels on a CPU, and the fastest ones on a GPU (ADR 0114)."""
     import torch

@@ -258,11 +258,22 @@ def _check_device(hospital: HospitalSettings) -> list[Check]:
 
 
 def _check_in_sandbox(hospital: HospitalSettings, spec: TaskSpec | None) -> list[Check]:
-    """Run a trial round, or without a task the device check, with exactly the site's access."""
+    """Run a trial round, or without a task the device check."""
     name, timeout_s = ("device", _DEVICE_TIMEOUT_S) if spec is None else ("trial round", _TRIAL_TIMEOUT_S)
     slurm = hospital.workers and hospital.workers.slurm
-    deadline_s = time.monotonic() + timeout_s + (slurm.queue_timeout_seconds if slurm else 0)
-    site, found = hospital.site_file(), []
+    timeout_s += slurm.queue_timeout_seconds if slurm else 0
+    site = hospital.site_file()
+    return list(run_in_sandbox(site, partial(_start_checks, site, spec), name, timeout_s))
+
+
+def run_in_sandbox(
+    site: SiteFile, start: Callable[[], Iterator[Check]], name: str, timeout_s: float
+) -> Iterator[Check]:
+    """Yield checks from a new process with exactly a site's access. If it fails, so does the check `name`.
+
+    `start` runs in that process, and must be picklable.
+    """
+    deadline_s = time.monotonic() + timeout_s
     with (
         tempfile.TemporaryDirectory(prefix="collegium-doctor-") as home,
         tempfile.TemporaryFile() as output,
@@ -277,17 +288,16 @@ def _check_in_sandbox(hospital: HospitalSettings, spec: TaskSpec | None) -> list
             output,
         )
         try:
-            with closing(IsolatedWorker(partial(_start_checks, site, spec), process)) as worker:
+            with closing(IsolatedWorker(start, process)) as worker:
                 # One at a time, so that earlier results survive if the process is killed.
                 while checks := worker.call(_take_check, list[Check], deadline_s - time.monotonic()):
-                    found += checks
+                    yield from checks
         except IsolatedCallError as error:
             output.seek(0)
             # If the sandbox cannot be entered, only the output says why.
             last_line = output.read().decode(errors="replace").strip().rpartition("\n")[2]
             causes = {KILLED: PROCESS_KILLED_MESSAGE, CRASHED: last_line}
-            found.append(failed(name, causes.get(error.code) or str(error)))
-    return found
+            yield failed(name, causes.get(error.code) or str(error))
 
 
 def _start_checks(site: SiteFile, spec: TaskSpec | None) -> Iterator[Check]:

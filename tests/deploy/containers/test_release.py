@@ -2,6 +2,7 @@
 
 import json
 import re
+import shutil
 import tomllib
 from pathlib import Path
 from zipfile import ZipFile
@@ -9,9 +10,11 @@ from zipfile import ZipFile
 import pytest
 
 from contracts.adapter.manifest import Manifest, TensorSpec
+from deploy.demo import random_llama
 from orchestrator.dashboard.assets import VENDOR_FILES
 from tests.deploy.containers.podman import Shell
 from tests.deploy.containers.site import PAGE
+from tests.support import simulated_cuda
 from tests.support.node_settings import write_hospital_settings
 from tests.support.paths import REPOSITORY
 from tests.support.task_specs import document
@@ -117,6 +120,24 @@ def test_a_hospitals_commands_work(dist: Path, tmp_path: Path) -> None:
     shell.run("collegium hospital init --folder site")
     assert "ok     policy" in shell.attempt("collegium hospital doctor --config site")[1]
     shell.run("python -c 'import tier_local.learning.training.learner'")
+
+
+def test_gpu_check_needs_only_the_hospital_extra(dist: Path, tmp_path: Path) -> None:
+    # This also builds the device.
+    simulated_cuda.run(random_llama.write, tmp_path / "model")
+    (packages,) = (REPOSITORY / "var/release/hospital/lib").glob("*/site-packages")
+    device = Path(shutil.copy(simulated_cuda.PATH_FILE, packages))
+    try:
+        # CUDA cannot start in root's sandbox.
+        role_shell("hospital", tmp_path).run(
+            "CUDA_SIMULATED_GPUS=1 unshare --user --map-user=65534 --map-group=65534 "
+            "collegium gpu-check --model model --model-cache cache"
+        )
+    finally:
+        device.unlink()
+    report = (tmp_path / "gpu-check.md").read_text()
+    assert "| DP-SGD | ok |" in report
+    assert "| nf4 | note |" in report
 
 
 def test_the_verifiers_commands_work(dist: Path, tmp_path: Path) -> None:

@@ -22,7 +22,7 @@ from safetensors import safe_open
 
 from contracts.task.base_model import Precision
 from contracts.task.compatibility import Feature, find_conflict
-from tier_local.common.devices import AttnImplementation, require_attention, upload
+from tier_local.common.devices import AttnImplementation, has_bfloat16, require_attention, upload
 from tier_local.common.errors import InvalidInputError, JobFailedError
 from tier_local.learning.models import packing
 from tier_local.learning.models.auto_class import is_quantized, load_config, resolve_auto_class
@@ -51,7 +51,8 @@ def load_model(
 
     Args:
         folder: Local folder of the model.
-        precision: Weight format; `nf4` quantizes to 4 bits and keeps activations in bfloat16.
+        precision: Weight format; `nf4` quantizes to 4 bits and keeps activations in bfloat16, or in float16
+            on a GPU that lacks it.
         device: Device for all weights.
         attn_implementation: How to compute attention. Default: `sdpa` if the model supports it, else `eager`.
 
@@ -68,7 +69,7 @@ def load_model(
         raise InvalidInputError(str(conflict))
     if precision == "float32" and device.type == "cpu":
         folder = find_float32_copy(folder) or folder
-    options = build_precision_options(folder, precision)
+    options = build_precision_options(folder, precision, "bfloat16" if has_bfloat16(device) else "float16")
     config = load_config(folder)
     disable_dropout(config)
     if attn_implementation is not None:
@@ -85,8 +86,12 @@ def load_model(
         ) from error
 
 
-def build_precision_options(folder: Path, precision: Precision) -> dict[str, Any]:
+def build_precision_options(
+    folder: Path, precision: Precision, nf4_dtype: str = "bfloat16"
+) -> dict[str, Any]:
     """Return the arguments of `from_pretrained` for a precision, as plain values that a model card can show.
+
+    `nf4_dtype` is that of the activations and the unquantized weights in the precision `nf4`.
 
     Raises:
         InvalidInputError: The model needs bitsandbytes, which is not installed. Or it was published in
@@ -106,9 +111,9 @@ def build_precision_options(folder: Path, precision: Precision) -> dict[str, Any
         "load_in_4bit": True,
         "bnb_4bit_quant_type": "nf4",
         "bnb_4bit_use_double_quant": True,
-        "bnb_4bit_compute_dtype": "bfloat16",
+        "bnb_4bit_compute_dtype": nf4_dtype,
     }
-    return {"dtype": "bfloat16", "quantization_config": quantization}
+    return {"dtype": nf4_dtype, "quantization_config": quantization}
 
 
 def require_precision(folder: Path, precision: Precision) -> None:

@@ -94,7 +94,9 @@ def test_defaults_are_frozen() -> None:
     ridges = {f"{rule.__name__}.ridge_millionths": 50_000 for rule in RULES}
     assert defaults == spaces | ridges | {
         "BaseModelSpec.precision": "float32",
+        "ChatData.image": None,
         "ChatData.json_schema": None,
+        "ChoicesData.image": None,
         "ChatData.max_vote_examples": None,
         "ChatData.min_stratum_records": 1,
         "ChatData.multi_label": False,

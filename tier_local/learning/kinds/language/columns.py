@@ -126,7 +126,7 @@ def detect_columns(
         InvalidInputError: No row is readable, a named column is missing, or there are neither messages nor a
             prompt and a completion. Or the file holds preference data, or prompts with images.
     """
-    rows = (header := Header(file)).rows
+    rows = Header(file).rows
     if file.format == "images":
         named = {"image": ("image",), **named}
     # Scan all rows, because files are often concatenated.
@@ -151,17 +151,11 @@ def detect_columns(
             f"{file.path} has no recognized prompt and completion columns{where}; name them with --column "
             "prompt=NAME --column completion=NAME (for a nested field: OUTER.NAME), "
             "give images with --column image=NAME, or learn raw text with --column note=NAME. For a table of "
-            f"features, draft with --kind{_list_columns(header)}"
+            "features, draft with --kind"
         )
     taken = [name for names in columns.values() for name in names]
     used = {"", *taken, *(name.partition(".")[0] for name in taken)}
     return columns, tuple(dict.fromkeys(name for fields in rows for name in fields if name not in used))
-
-
-def _list_columns(header: Header) -> str:
-    """Return a sentence with a file's columns, unless they may be the first record of a headerless file."""
-    are_names = all(re.fullmatch(r"[A-Za-z_]+[0-9]{0,2}", name) for name in header.names)
-    return f". Its columns are {', '.join(header.names)}" if are_names else ""
 
 
 def is_media_field(name: object, value: Any) -> bool:

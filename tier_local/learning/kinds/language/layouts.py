@@ -63,7 +63,7 @@ _OPTION_KEYS = ("key", "value", "text", "label")
 _KNOWN_KEYS = frozenset((*_ROLE_KEYS, *_CONTENT_KEYS, *_REASONING_KEYS, *_TOOL_KEYS, *_WEIGHT_KEYS))
 _MEDIA = re.compile("image|audio|video")
 _IMAGE_MARKER = re.compile(r"\s*<image>\s*")
-_UNSUPPORTED_MEDIA = "has audio, video or an image; give one image per record, with --column image=NAME"
+_UNSUPPORTED_MEDIA = "audio and video are not supported, and images only through --column image=NAME"
 _NO_LABELS = "none"
 _ANNOTATIONS = "answers.text"
 """SQuAD's column, which lists each annotator's answer."""

@@ -5,6 +5,7 @@ labels, strata and added tokens, the keys of JSON completions, the labels' round
 length.
 """
 
+import re
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -217,8 +218,13 @@ def detect_layouts(
         try:
             known[file] = layouts[file] = ConversationLayout.detect(file, columns)
         except InvalidInputError as error:
-            problems.append(str(error))
-            patient = columns.get("patient") or Header(file).find(PATIENT_COLUMNS)
+            header = Header(file)
+            # The first line of a file without a header is a record.
+            are_names = all(re.fullmatch(r"[^\W\d]+[0-9]{0,2}", name) for name in header.names)
+            problems.append(
+                f"{error}. Its columns are {', '.join(header.names)}" if are_names else str(error)
+            )
+            patient = columns.get("patient") or header.find(PATIENT_COLUMNS)
             known[file] = Layout({"patient": (patient,)} if patient else {})
     try:
         require_known_patients(known, one_row_per_person=one_row_per_person)

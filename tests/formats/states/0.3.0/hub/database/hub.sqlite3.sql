@@ -32,9 +32,9 @@ CREATE TABLE api_tokens (
 	issuers JSON NOT NULL, 
 	UNIQUE (secret_hash)
 );
-INSERT INTO "api_tokens" VALUES(1799077889,'the hub',NULL,1,'5aa121602d90a6eb6331f1945f7d251732feaceb480a9a3825dedd154809eb69','first admin','admin',NULL,NULL,1806853889,'[]');
-INSERT INTO "api_tokens" VALUES(1799077889,'the hub',NULL,2,'d6dba4cf31fd60f94c306c9d1cca63371634792296669fc2611a04fbe27642b4','first auditor','auditor',NULL,NULL,1806853889,'[]');
-INSERT INTO "api_tokens" VALUES(1799077889,'the hub',NULL,3,'3d9b3978a9d56dccdd300756aee8acd32ba13710f843d40df2f5d93dc08fde29','coordinator','coordinator',NULL,NULL,1806853889,'[]');
+INSERT INTO "api_tokens" VALUES(1799086153,'the hub',NULL,1,'789b4236b0fd51d50cdd2e1312e6342d5e10476fb744ae2038c23b135dfe4ed0','first admin','admin',NULL,NULL,1806862153,'[]');
+INSERT INTO "api_tokens" VALUES(1799086153,'the hub',NULL,2,'148612c957b323a05131ed26dfe95a77ddfba9053a79af891cc7517809be3135','first auditor','auditor',NULL,NULL,1806862153,'[]');
+INSERT INTO "api_tokens" VALUES(1799086153,'the hub',NULL,3,'bb7694c5ea2742afd62ce59bbd86adc7905496a583decca858bd4cd0466f2415','coordinator','coordinator',NULL,NULL,1806862153,'[]');
 CREATE TABLE audit_check (
 	begun_unix_s BIGINT NOT NULL, 
 	checked_rows BIGINT NOT NULL, 
@@ -72,11 +72,11 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1799077889,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'ad195f1203704736b5a27c8d46ecfe24',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0x352e7ffd8c044e1af7678405b4d60cddcadab7151824c5ef42758c423c79a60a');
-INSERT INTO "audit_log" VALUES(2,1799077889,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'d54ac287201e486faff1988829b1ce63',NULL,'0x352e7ffd8c044e1af7678405b4d60cddcadab7151824c5ef42758c423c79a60a','0xd3fe586e5d1f35853d3371879342b91ada69c2e15cd937c74f5f4225fe65ae8c');
-INSERT INTO "audit_log" VALUES(3,1799077889,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'d9d33b97bddd47eea0b43bc5622a7a98',NULL,'0xd3fe586e5d1f35853d3371879342b91ada69c2e15cd937c74f5f4225fe65ae8c','0xae1c753a2cf547fd39715dde7e86cabf14f069fbccffd96dd7b320f289a907ba');
-INSERT INTO "audit_log" VALUES(4,1799077889,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'8ad1ae2d590842d597c85c2379ee7fec',NULL,'0xae1c753a2cf547fd39715dde7e86cabf14f069fbccffd96dd7b320f289a907ba','0x0c53785a5bc8ec209a498eb0dcd0439be1d64c04c9c07bc2606024bf951db6e9');
-INSERT INTO "audit_log" VALUES(5,1799077889,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'694e7793d38f41b7a35e1e90a1321d0f',NULL,'0x0c53785a5bc8ec209a498eb0dcd0439be1d64c04c9c07bc2606024bf951db6e9','0x00a364b9d5073a28185abc530cef2940a2d55f9d09d8953af49167dce059d180');
+INSERT INTO "audit_log" VALUES(1,1799086153,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'4ca7ae16ce4a40479812f96cd0a109e0',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0x13f1bd9c0162f1138b63b4ab08aa113799a0c7c39bcbf92dfefb515b6b432dca');
+INSERT INTO "audit_log" VALUES(2,1799086153,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'b6bbef616a3a465e9aa29e13e31676b8',NULL,'0x13f1bd9c0162f1138b63b4ab08aa113799a0c7c39bcbf92dfefb515b6b432dca','0x87d06e0ddb800a35179daa8dbdb62e73f3cf151321d0a6030f7933fdb9bbedaf');
+INSERT INTO "audit_log" VALUES(3,1799086153,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'299cc1a57a2e40eabce4cadf7ebe965c',NULL,'0x87d06e0ddb800a35179daa8dbdb62e73f3cf151321d0a6030f7933fdb9bbedaf','0x340842895326ed424dcfc229e69fe24d1cde838c3f7eae48617ffac3133c64bc');
+INSERT INTO "audit_log" VALUES(4,1799086153,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'125d08a881ef4e2596226122dbb28e2e',NULL,'0x340842895326ed424dcfc229e69fe24d1cde838c3f7eae48617ffac3133c64bc','0x54d355d34e31acaed224dcc017381bdd40e20c7c54029dc302764e91f0fdcbef');
+INSERT INTO "audit_log" VALUES(5,1799086153,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'6b5f710d330c48898cd03a39f2a6293f',NULL,'0x54d355d34e31acaed224dcc017381bdd40e20c7c54029dc302764e91f0fdcbef','0xc6e90a2302879d694b56fea02b07be2437a0ccee0769fcf7354cf9e62f3acbfc');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -90,14 +90,14 @@ CREATE TABLE chain_blocks (
 	hash VARCHAR(66) NOT NULL, 
 	PRIMARY KEY (number)
 );
-INSERT INTO "chain_blocks" VALUES(1,'0x45cddc2aa9d715f404ec327503d9489dd7f1f5c3c76ed1c38a3d27cdd9a1f159');
-INSERT INTO "chain_blocks" VALUES(2,'0x73f775b99232449e57f9d3a745b84bef8dee2e9c13a1f948a05998e41b5bedd4');
-INSERT INTO "chain_blocks" VALUES(3,'0x8eb80a213b3e86b3ff321c545d7cf0b5448b99d48ad6303e1a96a7b1814bcb25');
-INSERT INTO "chain_blocks" VALUES(4,'0x08c9b367cb09d92b0b77bc9009d7581160aa9d8792d75c0d2cc937d45b30a919');
-INSERT INTO "chain_blocks" VALUES(5,'0x01f5a61e4cd3d819d500e5ce36b99c60250f216eaa21e3962038fbe0d3c50e27');
-INSERT INTO "chain_blocks" VALUES(6,'0x170b9d16dd8f17b1ec5629345e2e5f69de2bf9f0eca97f81d6b34e807cf7eb48');
-INSERT INTO "chain_blocks" VALUES(7,'0x792f1d3cfcf77adc5813306f53a6a881e5934031281af09521769d56adafe065');
-INSERT INTO "chain_blocks" VALUES(8,'0xc42bf3cbb2471bbd159e25b56d9995fb5d4ccc81a619437b3535bf0a6a9eccf0');
+INSERT INTO "chain_blocks" VALUES(1,'0x8c7d934d117298b9fc369ef4d00e87c0921e88c6f29bc46d07a4d37641686240');
+INSERT INTO "chain_blocks" VALUES(2,'0x7faafe387caae57a9707f07a10e8ee2cbd9db5625a40dae1b42e10b30dcf953b');
+INSERT INTO "chain_blocks" VALUES(3,'0xa9736c92f31e214620227b80a4bfb159d4112dcc0f0cc7d08db6217c60d94ce7');
+INSERT INTO "chain_blocks" VALUES(4,'0x8f8d71796075d4ecacafc43af803bc6e73c8f98cff9f0d3d656ed5037e8d9e4d');
+INSERT INTO "chain_blocks" VALUES(5,'0x6e8c9a2caedf9bf28fa65ec5706e66548be161bd50e2fc2db1d285ef47f40a34');
+INSERT INTO "chain_blocks" VALUES(6,'0x90c9a5cf92645f1fa116683f78095a5382e6d437c40fbecbdd39a98fab9c86d0');
+INSERT INTO "chain_blocks" VALUES(7,'0x46b53852c8f1b53bbcf5521af4d55f5a6651a9dd023c1089160421d76350fa16');
+INSERT INTO "chain_blocks" VALUES(8,'0x1c98cbc4e8f09afaead7b274115443647c37a55e5fe80dcbc49073ef5a732f5c');
 CREATE TABLE chain_cursor (
 	id BIGINT NOT NULL, 
 	number BIGINT NOT NULL, 
@@ -107,7 +107,7 @@ CREATE TABLE chain_cursor (
 	final_number BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-INSERT INTO "chain_cursor" VALUES(1,8,'0xc42bf3cbb2471bbd159e25b56d9995fb5d4ccc81a619437b3535bf0a6a9eccf0','0x792f1d3cfcf77adc5813306f53a6a881e5934031281af09521769d56adafe065',1799077889,8);
+INSERT INTO "chain_cursor" VALUES(1,8,'0x1c98cbc4e8f09afaead7b274115443647c37a55e5fe80dcbc49073ef5a732f5c','0x46b53852c8f1b53bbcf5521af4d55f5a6651a9dd023c1089160421d76350fa16',1799086153,8);
 CREATE TABLE chain_documents (
 	kind VARCHAR(20) NOT NULL, 
 	"key" VARCHAR(100) NOT NULL, 
@@ -117,7 +117,7 @@ CREATE TABLE chain_documents (
 	PRIMARY KEY (kind, "key", block)
 );
 INSERT INTO "chain_documents" VALUES('council','',1,2,'{"changed_block":1,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":null,"pay_weights_percent":{}}');
-INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":"0xC7e62f29E07394baD4f38e97dA4771D15B88254a","pay_weights_percent":{}}');
+INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":"0x06a5Ba53927e60874dB8c5B07Dfe230FCB4D0CEE","pay_weights_percent":{}}');
 CREATE TABLE chain_labels (
 	label VARCHAR(20) NOT NULL, 
 	value VARCHAR(100) NOT NULL, 
@@ -190,8 +190,8 @@ CREATE TABLE event_stream (
 	node VARCHAR(42), 
 	facts JSON NOT NULL
 );
-INSERT INTO "event_stream" VALUES(1,1799077890,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
-INSERT INTO "event_stream" VALUES(2,1799077890,'council.helper_named',NULL,NULL,NULL,'{"helper": "0xC7e62f29E07394baD4f38e97dA4771D15B88254a"}');
+INSERT INTO "event_stream" VALUES(1,1799086154,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
+INSERT INTO "event_stream" VALUES(2,1799086154,'council.helper_named',NULL,NULL,NULL,'{"helper": "0x06a5Ba53927e60874dB8c5B07Dfe230FCB4D0CEE"}');
 CREATE TABLE flower_runs (
 	id INTEGER NOT NULL, 
 	task BIGINT NOT NULL, 
@@ -440,22 +440,22 @@ CREATE TABLE worker_lease (
 	PRIMARY KEY (id)
 );
 CREATE INDEX ix_audit_log_principal ON audit_log (principal);
-CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
 CREATE INDEX ix_audit_log_task ON audit_log (task);
+CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
 CREATE INDEX ix_audit_log_node ON audit_log (node);
-CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
 CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
+CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
 CREATE INDEX ix_grants_token ON grants (token);
 CREATE INDEX ix_chain_documents_replaced ON chain_documents (replaced_block) WHERE replaced_block IS NOT NULL;
 CREATE INDEX ix_chain_documents_block ON chain_documents (block);
 CREATE UNIQUE INDEX ix_chain_documents_current ON chain_documents (kind, "key") WHERE replaced_block IS NULL;
-CREATE INDEX ix_chain_labels_block ON chain_labels (block);
 CREATE INDEX ix_chain_labels_key ON chain_labels (label, "key");
-CREATE INDEX ix_outbox_round ON outbox (task, round);
-CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
-CREATE INDEX ix_outbox_status ON outbox (status);
+CREATE INDEX ix_chain_labels_block ON chain_labels (block);
 CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
+CREATE INDEX ix_outbox_round ON outbox (task, round);
 CREATE INDEX ix_outbox_block_number ON outbox (block_number);
+CREATE INDEX ix_outbox_status ON outbox (status);
+CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
 CREATE INDEX ix_transactions_slot ON transactions (sender, nonce);
 CREATE INDEX ix_event_stream_round ON event_stream (task, round);
 CREATE INDEX ix_enrolments_node ON enrolments (node);
@@ -463,8 +463,8 @@ CREATE INDEX ix_withdrawals_node ON withdrawals (node);
 CREATE INDEX ix_idempotency_keys_account ON idempotency_keys (account);
 CREATE INDEX ix_idempotency_keys_claimed_unix_s ON idempotency_keys (claimed_unix_s);
 CREATE INDEX ix_flower_runs_round ON flower_runs (task, round);
-CREATE INDEX ix_sessions_token ON sessions (token);
 CREATE INDEX ix_sessions_user ON sessions (user);
+CREATE INDEX ix_sessions_token ON sessions (token);
 CREATE INDEX ix_passkeys_user ON passkeys (user);
 DELETE FROM "sqlite_sequence";
 INSERT INTO "sqlite_sequence" VALUES('api_tokens',3);

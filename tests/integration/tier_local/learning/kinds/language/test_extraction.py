@@ -9,6 +9,7 @@ import pytest
 import collegium
 from tests.integration.tier_local.learning.kinds.language.test_serving import TEXTS, train
 from tests.integration.tier_local.learning.training.test_saved_adapter import save_base
+from tests.support.kind_tasks import run as run_command
 from tier_local.common.errors import InvalidInputError
 
 
@@ -74,3 +75,50 @@ def test_a_trained_model_is_scored_by_field_and_exported_with_its_schema(tmp_pat
     assert (
         json.loads((run.export(tmp_path / "model", merged=True) / "json_schema.json").read_text()) == schema
     )
+
+
+def test_null_is_a_completion_only_if_the_schema_allows_it(tmp_path: Path) -> None:
+    rows: list[dict[str, Any]] = [{"input": f"Note {at}", "output": {"n": at}} for at in range(12)]
+    task, rows = draft(tmp_path, rows), [rows[0], {"input": "Note", "output": None}, {"input": "Note"}]
+    assert list_completions(task, rows) == ['{"n":0}']
+    task = task.update(data={"json_schema": {"type": ["object", "null"]}})
+    assert list_completions(task, rows) == ['{"n":0}', "null"]
+
+
+def test_a_draft_names_all_that_is_missing_before_it_fetches_a_model(tmp_path: Path) -> None:
+    rows = [{"Frage": f"Why {at}?", "Antwort": "So."} for at in range(12)]
+    with pytest.raises(InvalidInputError, match=r"(?s)Frage, Antwort.*--one-row-per-person"):
+        collegium.draft(rows, "nobody/no-such-model", model_cache=tmp_path)
+
+
+def test_a_draft_takes_an_instruction_and_a_precision(tmp_path: Path) -> None:
+    rows = [{"input": f"Note {at}", "output": f"Summary {at}"} for at in range(12)]
+    spec = draft(tmp_path, rows, system="Summarize.", precision="float16").spec
+    assert (spec.data.system, spec.base_model.precision) == ("Summarize.", "float16")
+
+
+def test_any_other_difference_from_the_stock_tokenizer_is_counted(tmp_path: Path) -> None:
+    rows = [{"input": f"Note {at}", "output": f"Summary {at}"} for at in range(12)]
+    (warning,) = draft(tmp_path, rows).check([*rows, {"input": "a\ufdd0b", "output": "c"}]).warnings
+    assert "1 of 13" in warning
+
+
+@pytest.mark.slow
+def test_a_validation_and_its_report_have_each_field(tmp_path: Path) -> None:
+    rows = [{"input": f"Note {at}", "output": {"Dose <mg>": at % 2}} for at in range(300)]
+    draft(tmp_path, rows[:100])
+    (tmp_path / "rows.jsonl").write_text("\n".join(map(json.dumps, rows)))
+    options = ["--set=training.learning_rate=0.01", "--set=rounds=1", f"--model-cache={tmp_path / 'cache'}"]
+    run_command(
+        "simulate", tmp_path / "task.toml", tmp_path / "rows.jsonl", "--out", tmp_path / "run", *options
+    )
+    run = collegium.Run.load(tmp_path / "run", tmp_path / "cache")
+    assert (run.spec.training.learning_rate, len(run.rounds)) == (0.01, 1)
+    assert run.validation is not None
+    assert {
+        "valid_json",
+        "truncated",
+        "Dose <mg>.f1",
+        "Dose <mg>.recall",
+    } <= run.validation.overall.metrics.keys()
+    assert "of Dose &lt;mg&gt;" in (tmp_path / "run/study-report.html").read_text()

@@ -131,7 +131,7 @@ def test_a_consortium_trains_votes_validates_and_exports(tmp_path: Path, is_priv
     with chdir(export):
         exec(code, served := {})  # type: ignore[var-annotated]
     (predicted,) = run.predict([{"scan": rows[1]["scan"], "question": "Your prompt"}])
-    assert served["probabilities"][1] == pytest.approx(predicted["probabilities"]["yes"], abs=1e-3)
+    assert served["probabilities"][1] == pytest.approx(predicted["probability_yes"], abs=1e-3)
 
 
 def test_a_folder_of_labelled_images_needs_no_prompt(tmp_path: Path) -> None:

@@ -1,13 +1,15 @@
 """Loss masks for real chat templates, with TRL's training templates as the reference."""
 
 import re
+from dataclasses import replace
 from importlib.metadata import distribution
+from itertools import takewhile
 from pathlib import Path
 
 import pytest
 from transformers import PreTrainedTokenizerFast
 
-from contracts.task.data import ChatData, TextData
+from contracts.task.data import ChatData, ChoicesData, TextData
 from tests.support.chat_tokenizer import make_tokenizer
 from tests.unit.tier_local.learning.kinds.language.test_encoding import (
     chat_record,
@@ -102,3 +104,32 @@ def test_raw_note_is_learnt_as_a_whole_without_a_template() -> None:
     (example,) = encoder.encode([choice_record("A note<|im_end|>")]).examples
     assert decode_example(tokenizer, example)[1] == " note<|im_end|><|im_end|>"
     assert (example.input_ids == tokenizer.eos_token_id).sum() == 1
+
+
+@pytest.mark.parametrize("name", NAMES)
+def test_every_kind_trains_on_the_stock_templates_tokens(name: str) -> None:
+    tokenizer, record = load(name), chat_record("ASK1", "no")
+    messages = [each.model_dump() for each in record.messages]
+    for data in (
+        ChatData(kind="chat", max_tokens=9999),
+        ChoicesData(kind="choices", max_tokens=9999, labels=("no", "yes")),
+    ):
+        encoder = Encoder(tokenizer, data)
+        own = replace(record, messages=record.messages[:1]) if data.labels else record
+        example = encoder.encode_untruncated(own)
+        trained = [*example.input_ids.tolist(), *(encoder.label_token_ids or [()])[0]]
+        stock = tokenizer.apply_chat_template(
+            messages, chat_template=encoder.chat_template, return_dict=False
+        )
+        # Training stops after a label, and adds a stop token if the template writes none.
+        shared = len(trained) if data.labels else len(stock)
+        assert trained[:shared] == stock[:shared]
+        assert not encoder.inspect(own, example).differs_from_stock
+
+
+@pytest.mark.parametrize("name", NAMES)
+def test_a_completion_decodes_without_the_templates_header(name: str) -> None:
+    encoder = Encoder(load(name), ChatData(kind="chat", max_tokens=9999))
+    _, completion = encoder.encode_untruncated(chat_record("ASK1", '{"a":1}')).split_last_turn()
+    stop_token = encoder.end_of_turn_token_id
+    assert encoder.decode_completion(list(takewhile(stop_token.__ne__, completion.tolist()))) == '{"a":1}'

@@ -4,8 +4,9 @@ from typing import Any
 
 import pytest
 
+from contracts.task.data import ChatData, list_metrics
 from tier_local.common.errors import InvalidInputError
-from tier_local.learning.kinds.language.extraction import Extraction, propose_schema
+from tier_local.learning.kinds.language.extraction import Extraction, average_scores, propose_schema
 
 SCHEMA = {"type": "object", "properties": {"drug": {"type": "string"}, "mg": {"type": "number"}}}
 
@@ -22,13 +23,13 @@ SCHEMA = {"type": "object", "properties": {"drug": {"type": "string"}, "mg": {"t
     ],
 )
 def test_values_count_and_their_spelling_does_not(completion: str, f1: float, valid: int, exact: int) -> None:
-    found = Extraction(SCHEMA).compute_metrics([completion], ['{"drug":"x","mg":5,"route":null}'])
+    found = Extraction(SCHEMA).score(completion, '{"drug":"x","mg":5,"route":null}')
     assert (found["f1"], found["valid_json"], found["exact_match"]) == (f1, valid, exact)
 
 
 def test_an_item_of_a_list_counts_whole_and_as_often_as_it_occurs() -> None:
     def score(completion: str, reference: str) -> tuple[float, float]:
-        found = Extraction({}).compute_metrics([completion], [reference])
+        found = Extraction({}).score(completion, reference)
         return found["precision"], found["recall"]
 
     assert score('[{"a":1,"b":2},{"a":2,"b":1}]', '[{"a":1,"b":1},{"a":2,"b":2}]') == (0, 0)
@@ -38,7 +39,8 @@ def test_an_item_of_a_list_counts_whole_and_as_often_as_it_occurs() -> None:
 
 
 def test_records_without_a_field_do_not_raise_its_score() -> None:
-    found = Extraction(SCHEMA).compute_metrics(["{}"] * 10, ["{}"] * 9 + ['{"mg":5}'])
+    scores = [Extraction(SCHEMA).score("{}", each) for each in ["{}"] * 9 + ['{"mg":5}']]
+    found = average_scores(scores, list_metrics(ChatData(kind="chat", max_tokens=9, json_schema=SCHEMA)))
     assert (found["f1"], found["mg.f1"]) == (0.9, 0)
     assert "drug.f1" not in found
 

@@ -1,0 +1,42 @@
+"""The published jobs run with their own settings, on a tiny model and with fewer steps."""
+
+import json
+import re
+import runpy
+from pathlib import Path
+
+import pytest
+
+import collegium
+from deploy.demo import random_llama
+from tests.support.paths import REPOSITORY
+from tier_local.learning.models import model_cache
+
+FOLDER = REPOSITORY / "examples/published-jobs"
+OPTIONS = dict(zip("ABCD", ("even", "odd", "both", "none"), strict=True))
+EXAMS = {
+    "pubmedqa_test": {"question": "Is it?", "contexts": ["It is."], "answer": "yes"},
+    "medmcqa_validation": {"question": "Is 2?", "opa": "a", "opb": "b", "opc": "c", "opd": "d", "cop": 0},
+    "medqa_test": {"question": "Is 2?", "options": OPTIONS, "answer_idx": "A"},
+    "careqa_en": {"question": "Is 2?", "op1": "a", "op2": "b", "op3": "c", "op4": "d", "cop": 4},
+}
+
+
+@pytest.mark.parametrize("file", sorted(FOLDER.glob("*.toml")), ids=lambda file: file.stem)
+@pytest.mark.usefixtures("forks")
+def test_a_job_prints_five_scores_and_its_cost(file: Path, tmp_path: Path) -> None:
+    (data := tmp_path / "data").mkdir()
+    cards = [{"input": f"Bed {at}?", "output": f"Ward {at % 3}."} for at in range(2400)]
+    for name, rows in ({"flashcards": cards} | {name: [row] * 2 for name, row in EXAMS.items()}).items():
+        (data / f"{name}.jsonl").write_text("\n".join(map(json.dumps, rows)))
+    random_llama.write(tmp_path / "tiny")
+    source, _ = model_cache.fetch_for_draft(str(tmp_path / "tiny"), tmp_path / "cache")
+    task = collegium.Task.load(file, tmp_path / "cache")
+    task = task.update(model=str(source), rounds=1, training={"steps": 1}, data={"max_tokens": 128})
+
+    text = runpy.run_path(str(FOLDER / "launch.py"))["launch"](task, data, tmp_path / "run")
+    rows = dict(re.findall(r"\| (base|federated|central) \| (.*) \|", text))
+    assert rows.keys() == {"base", "federated"}
+    *scores, average = map(float, rows["federated"].split(" | "))
+    assert (len(scores), average) == (4, pytest.approx(sum(scores) / 4, abs=0.01))
+    assert "MiB" in text
