@@ -37,7 +37,7 @@ _LOSS_TOLERANCE, _GAIN_TOLERANCE = 0.03, 0.2
 """Relative. They allow for rounding in 16 bits."""
 _PEAK_TOLERANCE, _WORKSPACE_BYTES = 0.25, 128 << 20
 """The estimate leaves out the workspaces of CUDA's libraries."""
-_PRIVACY = DifferentialPrivacy.model_construct(
+_PRIVACY = DifferentialPrivacy.model_construct(  # type: ignore[call-arg]
     unit="record", sample_rate=1.0, noise_multiplier=1e-6, max_records_per_patient=1
 )
 """Without sampling and with hardly any noise, DP-SGD gives the same result on both devices."""

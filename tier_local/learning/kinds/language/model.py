@@ -88,7 +88,8 @@ class CausalLmModel(TaskModel[Example]):
         self._objective = build_objective(encoder, get_label_shares(spec.data))
         model, self.adapter = self._load(folder, device, attn_implementation)
         self.dtype, self.budget = model.dtype, TokenBudget(DEFAULT_MICRO_BATCH_TOKENS)
-        self.vision_tower = encoder.images and VisionTower(model, encoder.images, spec.base_model.precision)
+        images, precision = encoder.images, spec.base_model.precision
+        self.vision_tower = VisionTower(model, images, precision) if images else None
         self._model = LanguageModel(model, self.adapter.module, self.vision_tower)
         self._model.enable_packing()
         self._activations = self._create_cache(list(get_blocks(model))[: self.adapter.first_block])
