@@ -35,7 +35,7 @@ WINDOW_ROUNDS = 9
 """A round is compared with the eight before it."""
 SKETCH_VALUES = 1 << 18
 """The maximum size of an adapter's sketch, divided evenly among its tensors."""
-MIN_NETWORKS = 4
+MIN_COMPARED_UPDATES = 4
 """With fewer, one idle network decides every lower median."""
 MIN_AGREEMENT = 0.1
 """The sum of the rounds' median agreements from which a network is assessed."""
@@ -79,10 +79,10 @@ def compute_agreements(rounds: Sequence[RoundSketch]) -> dict[str, float]:
         rounds: A task's rounds in order. Only the last ``WINDOW_ROUNDS`` are used.
 
     Returns:
-        The agreements by node, from -1 to 1. Empty if the round has fewer than ``MIN_NETWORKS`` updates.
+        The agreements by node, from -1 to 1. Empty with fewer updates than ``MIN_COMPARED_UPDATES``.
     """
     nodes = list(rounds[-1].updates)
-    if len(nodes) < MIN_NETWORKS:
+    if len(nodes) < MIN_COMPARED_UPDATES:
         return {}
     rows_R = [row for each in rounds[-WINDOW_ROUNDS:] for row in (each.parent, *each.updates.values())]
     new_NN = np.zeros((len(nodes), len(nodes)))

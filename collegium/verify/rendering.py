@@ -13,7 +13,7 @@ from contracts.api.tasks import WorkEvidence
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import UNITS_PER_POINT, Fault
 from contracts.sanitize import sanitize_line
-from contracts.work_evidence import MIN_NETWORKS
+from contracts.work_evidence import MIN_COMPARED_UPDATES
 
 
 def print_verdict(verdict: Verdict, as_json: bool) -> None:
@@ -123,7 +123,9 @@ def _print_result(verdict: Verdict, console: Console) -> None:
 
 def _print_work_evidence(evidence: WorkEvidence, console: Console) -> None:
     if not evidence.compared_rounds:
-        _print_line(console, f"evidence of new work: none, no round has {MIN_NETWORKS} accepted proposals")
+        _print_line(
+            console, f"evidence of new work: none, no round has {MIN_COMPARED_UPDATES} accepted proposals"
+        )
     elif not evidence.scores:
         _print_line(console, "evidence of new work: none, the rounds are converged or noisy")
     else:

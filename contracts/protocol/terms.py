@@ -263,7 +263,7 @@ class Terms(BaseModel):
             f"without a fault for the absent, if {self.min_seats} seats remain and no absent network "
             f"keeps its deadline within {format_duration(GRACE_PERIOD_S)} of the announcement.",
             "An adapter is accepted if at least half of the other drawn voters find that it is at most "
-            "four times as long as the median, and raises the loss by at most "
+            "four times as long as the median, and that a step towards it raises the loss by at most "
             f"{_format_nats(self.tolerance_micronats)} nats; a tie between two of them accepts it only if "
             "one measured a gain.",
             "A final or rejected round has 1,000 points, shared among its proposers by the council's pay "
@@ -277,7 +277,8 @@ class Terms(BaseModel):
             f"A network that is admitted after the task was created {notice} for its seat, and every network "
             "can revoke its approval at any time; from that moment it begins no work, which can count as "
             "silence in a round that is still open.",
-            self.describe_fault_tolerance(),
+            f"{self.describe_fault_tolerance()} A private task without probe records has no scores, and "
+            "survives none.",
             money,
         )
 

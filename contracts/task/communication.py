@@ -35,11 +35,11 @@ def get_inner_format(spec: TaskSpec) -> Manifest | DeltaFormat:
 def count_hospital_bytes(spec: TaskSpec, proposals: int) -> int:
     """Count the bytes of a FedAvg round on the link of a hospital that trains, and votes on `proposals`.
 
-    The hospital computed the parent in the last vote. In round 1 it also downloads that.
+    Where all hospitals vote, each has computed the parent in the last vote, and downloads it only in round 1.
     """
-    training_bytes = (
-        spec.training.max_inner_rounds * _count_inner_round_bytes(spec) - get_inner_format(spec).file_bytes
-    )
+    training_bytes = spec.training.max_inner_rounds * _count_inner_round_bytes(spec)
+    if spec.votes_on_patients:
+        training_bytes -= get_inner_format(spec).file_bytes
     return training_bytes + (proposals * get_proposal_format(spec).file_bytes if spec.has_scores else 0)
 
 

@@ -200,7 +200,7 @@ def list_undecided(
 
 
 def end_enrolment_period(unit: UnitOfWork, task: TaskState, now_unix_s: int) -> None:
-    """Let a task start with the networks that are ready. Does nothing if it waits for no other.
+    """Let a task start with the networks that are ready. Does nothing if all networks have decided.
 
     Raises:
         ConflictError: Too few are ready, or the task is not active.

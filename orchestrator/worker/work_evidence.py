@@ -20,6 +20,7 @@ from contracts.errors import ProtocolError
 from contracts.task.parent import read_parent
 from contracts.task.proposal import decode_proposal
 from contracts.work_evidence import (
+    MIN_COMPARED_UPDATES,
     WINDOW_ROUNDS,
     RoundSketch,
     compute_agreements,
@@ -108,7 +109,10 @@ class WorkEvidenceTracker:
             window = [*counted, files][-WINDOW_ROUNDS:]
             inputs = sha256_digest(json.dumps(window).encode())
             try:
-                found = known[inputs] if inputs in known else compute_agreements([*map(self._sketch, window)])
+                found = known.get(inputs, {})
+                # Reading the files of a round with fewer updates would give nothing.
+                if inputs not in known and len(accepted) >= MIN_COMPARED_UPDATES:
+                    found = compute_agreements([*map(self._sketch, window)])
             except (NotFoundError, UnprocessableError, ProtocolError) as error:
                 logger.warning("round %d of task %d gives no evidence yet: %s", state.round, task.task, error)
                 continue

@@ -31,6 +31,7 @@ from contracts.protocol.network_policy import NetworkPolicy
 from contracts.protocol.terms import DAY_S, Terms
 from contracts.sanitize import sanitize_line
 from contracts.task import TaskSpec
+from contracts.task.probes import NO_SCORES_NOTICE
 from tier_global.errors import ChainUnavailableError, NodeRefusalError, SetupError
 from tier_global.flower.key import read_public_flower_key
 from tier_global.keys import SigningKey
@@ -87,6 +88,8 @@ class TaskReview:
         if self.spec.purpose is not None:
             lines.append(f"Purpose, as stated by its author: {sanitize_line(self.spec.purpose)}")
         lines += [f"{number:2}. {sentence}" for number, sentence in enumerate(sentences, start=1)]
+        if not self.spec.has_scores:
+            lines.append(f"Warning: {NO_SCORES_NOTICE}")
         if funding:
             lines += [
                 f"The pool holds {funding.pool:,} base units of the token {funding.token}.",

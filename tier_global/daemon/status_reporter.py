@@ -47,7 +47,7 @@ _HUB_TIMEOUT_S = 20.0
 _MAX_BACKOFF_S = 60.0
 _HOSPITALS_INTERVAL_S = 10.0
 """Interval between exchanges with the network's server. The hub's events do not cover hospitals."""
-_TASK_EVENTS = ("task.", "round.closed", "round.voided", "chain.")
+_TASK_EVENTS = ("task.", "round.requested", "round.closed", "round.voided", "chain.")
 _WAKE_INTERVAL_S = 1.0
 _EARLY_END_INTERVAL_S = GRACE_PERIOD_S / 4
 

@@ -588,7 +588,7 @@ class Run:
                     curves.setdefault(network, {}).setdefault(number, loss)
         if not curves:
             raise InvalidInputError(
-                f"{self.folder} records no validation losses (no task without scores does)"
+                f"{self.folder} records no validation losses; a private task has them only with probes"
             )
         figure = ResultFigure((7, 3.8), self._list_relaxed_rules())
         axes = figure.add_subplot(xlabel="round", ylabel="nats")

@@ -393,7 +393,7 @@ class Permit(TaskPermit):
             require_granted_result(policy, self.spec, self._scope.use, log.rows, event)
             log.append(event)
 
-    def _log_message(self, message: results.PlainResult) -> None:
+    def _log_message(self, message: results.UnchargedResult) -> None:
         policy, payloads = self.read_policy(), results.list_payloads(self.spec, message)
         with self._scope.lock_log() as (log, now_unix_s):
             if self._scope.has_opened_records:

@@ -149,12 +149,12 @@ class MaskSeed:
 
 FromRecords = Update | SiteVote | Counts | Performance
 """The results that a budget pays for."""
-PlainResult = Acceptance | ModelReceipt | ProbeVote | Average | MaskingKey
+UnchargedResult = Acceptance | ModelReceipt | ProbeVote | Average | MaskingKey
 """The results that are logged, but that no budget pays for."""
-SiteResult = PlainResult | FromRecords | EncryptedUpdate | MaskedValues | MaskSeed
+SiteResult = UnchargedResult | FromRecords | EncryptedUpdate | MaskedValues | MaskSeed
 
 
-def list_payloads(spec: TaskSpec, result: PlainResult | FromRecords) -> list[Payload]:
+def list_payloads(spec: TaskSpec, result: UnchargedResult | FromRecords) -> list[Payload]:
     """Return the size and digest of each part of a result, for the egress log."""
     match result:
         case MaskingKey():

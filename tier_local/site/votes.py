@@ -64,7 +64,7 @@ def load_probes(permit: Permit, model: SiteModel, probes: Probes, file: FileRefe
 def compute_probe_metric(
     model: SiteModel, adapter: Tensors, probes: SiteDataset, progress: ProgressCallback
 ) -> ProbeMetric | None:
-    """Return the metric that a validation would put first, or None if the records are too few for any."""
+    """Return a validation's first metric that needs no generation; None if the records are too few."""
     assert model.learner is not None
     results = model.learner.score(adapter, probes.examples, progress, False)
     cohort = [

@@ -1078,6 +1078,7 @@ terms-dishonest = Eine Runde mit { $seats } Verbünden übersteht { $n ->
 terms-dishonest-all = Nehmen alle { $seats } teil, übersteht sie { $n }.
 terms-dishonest-more = Sind es mehr, können sie eine Runde blockieren oder bestimmen. Sind die ehrlichen Verbünde uneins, kann schon einer den Ausschlag geben oder die Aufgabe stoppen.
 terms-time = Fristen: { $training } für das Training, { $scoring } für Bewertung und Commit, je { $revealing } für Öffnung und Reveal sowie { $attesting } für die Attestierung.
+terms-unless-unscored = Eine private Aufgabe ohne Prüfdatensätze wird nicht bewertet und übersteht keinen.
 terms-tolerance = Ein Vorschlag wird angenommen, sofern er das Modell laut den Votern nicht deutlich verschlechtert (Effekt unter { $limit } Nats) und höchstens viermal so lang ist wie das mittlere Update.
 terms-points = Eine finale oder verworfene Runde vergibt bis zu 1.000 Punkte an ihre Proposer, im Verhältnis ihrer Vergütungsgewichte. Ein angenommener Vorschlag erhält seinen Anteil, ein mehrheitlich abgelehnter kostet ebenso viel. Wer als Voter eine Pflicht versäumt, verliert einen Anteil. Was ein Verbund meldet, ändert seine Vergütung nie.
 terms-money = Punkte werden aus einem Budget vergütet. Jeder Verbund hinterlegt eine Sicherheitsleistung. Die Strafe beträgt davon 1 % für eine ausbleibende Antwort, 5 % für eine nicht offengelegte Stimme und 20 % für ein defektes Modell-Update.
@@ -1327,7 +1328,7 @@ summary-round-voided = <strong>Der Rat hat diese Runde annulliert.</strong> Ihr 
 summary-forged = <strong>Das Modell aus Runde { $round } ist gefälscht:</strong> Es ist nicht das Aggregat der angenommenen Vorschläge. Verwenden Sie weder dieses noch ein späteres Modell.
 points-awarded = Vergebene Punkte
 voided = annulliert
-points-lost = Nur ein Vorschlag, den eine Mehrheit als schädlich oder defekt bewertet hat, kostet Punkte.
+points-lost = Nur ein Vorschlag, den eine Mehrheit als schädlich oder defekt bewertet hat, oder eine versäumte Pflicht bei der Abstimmung kostet Punkte.
 void = Runde annullieren …
 
 ## tasks/task.html

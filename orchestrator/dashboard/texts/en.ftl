@@ -1081,6 +1081,7 @@ terms-dishonest = A round of { $seats } networks survives { $n ->
 terms-dishonest-all = If all { $seats } take part, it survives { $n }.
 terms-dishonest-more = More can block or decide a round. Where the honest networks disagree, even one can tip a vote or stop the task.
 terms-time = Time limits: { $training } for training, { $scoring } for scoring and committing, { $revealing } each for opening and revealing, and { $attesting } for attesting.
+terms-unless-unscored = A private task without probe records has no scores, and survives none.
 terms-tolerance = A proposal is accepted unless the voters find that it makes the model clearly worse (an effect below { $limit } nats), or is over four times as long as the median update.
 terms-points = A final or rejected round awards up to 1,000 points, shared among its proposers by their pay weights. An accepted proposal earns its share, and one that a majority refuses costs as much. A voter that skips a duty forfeits one share. What it reports never changes its pay.
 terms-money = Points are paid out from a budget. Each network deposits collateral, and is fined 1 % of it for not responding, 5 % for an unrevealed vote and 20 % for a broken model update.
@@ -1330,7 +1331,7 @@ summary-round-voided = <strong>The council voided this round.</strong> Its model
 summary-forged = <strong>The model of round { $round } is forged:</strong> it is not the aggregate of the accepted proposals. Do not use it or any later model.
 points-awarded = Points awarded
 voided = voided
-points-lost = Only a proposal that a majority found harmful or broken loses points.
+points-lost = Only a proposal that a majority found harmful or broken, or a voter that skipped a duty, loses points.
 void = Void round …
 
 ## tasks/task.html

@@ -15,7 +15,7 @@ from contracts.api.drafts import TaskTemplateResponse, TemplateTaskRequest
 from contracts.api.statistics import DatasetStatistics, StatisticsResponse
 from contracts.errors import ProtocolError
 from contracts.protocol.governance_actions import CreateTask
-from contracts.protocol.terms import MIN_SEATS, Terms
+from contracts.protocol.terms import Terms
 from contracts.task import TaskSpec
 from orchestrator.artifacts.checks import (
     check_named_files,
@@ -112,16 +112,14 @@ class DraftService:
         return self._load_spec("task_template", spec_digest)
 
     def suggest_task(self, spec_digest: str) -> TemplateTaskRequest:
-        """Return a request with a template's own purpose and terms, for no more seats than there are groups.
+        """Return a request with a template's own purpose and terms.
 
         Raises:
             InvalidDraftError: The template is unknown, or its spec is not stored.
         """
         spec = self.load_source(spec_digest)
         with self.database.read() as unit:
-            seats, taken = len(set(_load_groups(unit).values())), _list_task_names(unit)
-        min_seats = min(spec.build_terms().min_seats, max(MIN_SEATS, seats))
-        return suggest_request(spec, spec.build_terms(min_seats=min_seats), taken)
+            return suggest_request(spec, spec.build_terms(), _list_task_names(unit))
 
     def suggest_repetition(self, task: int) -> TemplateTaskRequest:
         """Return a request that repeats a task under a new name.

@@ -81,7 +81,7 @@ def test_hospitals_with_default_policies_share_the_noise_and_learn(
     rows, test = make_rows(400, 2), make_rows(100, 3)
     with record_transfers() as sizes_bytes:
         run = collegium.simulate(task, rows, networks=2, hospitals=2, validate=False, out=tmp_path / "run")
-    assert sum(sizes_bytes) / 4 == count_hospital_bytes(run.spec, 2) + run.spec.manifest.file_bytes
+    assert sum(sizes_bytes) / 4 == count_hospital_bytes(run.spec, 2)
     assert not [each for each in run.relaxed_rules if each.startswith("policy")]
     policies = list(map(read_policy, run.folder.rglob("policy.json")))
     assert [len(each.grants[run.spec.digest].relies_on) for each in policies] == [1] * 4

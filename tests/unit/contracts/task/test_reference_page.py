@@ -1,6 +1,7 @@
 """Keeps `docs/reference/task-spec.md` in step with the models that it describes."""
 
 import re
+import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Literal, get_args, get_origin
@@ -13,6 +14,7 @@ from contracts.protocol.terms import DEFAULT_TERMS, Terms
 from contracts.task import TaskSpec
 from contracts.task.draft import Draft
 from tests.support.paths import REPOSITORY
+from tier_local.common.errors import InvalidInputError
 from tier_local.learning.tasks.task import Task
 
 PAGE = (REPOSITORY / "docs/reference/task-spec.md").read_text()
@@ -68,3 +70,10 @@ def test_page_gives_the_default_terms() -> None:
     documented = {name: int(default.replace(",", "")) for name, default in rows}
 
     assert documented == {name: value for name, value in DEFAULT_TERMS.items() if isinstance(value, int)}
+
+
+def test_a_draft_with_a_key_of_noisy_votes_is_refused_by_name(tmp_path: Path) -> None:
+    task = Task(tomllib.loads(first_code_block("toml")))
+    task.update(privacy={"epsilon": 8, "unit": "record", "vote_clip_nats": 2.0}).save(tmp_path / "task.toml")
+    with pytest.raises(InvalidInputError, match="vote_clip_nats"):
+        Task.load(tmp_path / "task.toml")
