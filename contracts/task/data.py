@@ -1,7 +1,6 @@
 """The data section of a task spec: the kind of task, and how records become examples."""
 
 import json
-import re
 from abc import abstractmethod
 from collections.abc import Mapping
 from operator import not_
@@ -48,10 +47,6 @@ TrainerRole = Literal[
 
 LANGUAGE_KINDS = ("chat", "choices", "text")
 EXTRACTION_METRICS = ("f1", "valid_json", "precision", "recall", "exact_match")
-FACT_METRICS = ("f1", "precision", "recall")
-"""The extraction metrics that are also reported for each field, as in ``dose.f1``."""
-MAX_JSON_FIELDS = 100
-JSON_FIELD_PATTERN = r"[^\x00-\x1f]{1,80}"
 TEST_SHARES = (0.1, 0.2, 0.3, 0.4, 0.5)
 """Whole tenths, so that the test parts of two tasks cannot differ by a chosen few patients."""
 
@@ -145,7 +140,7 @@ class _LanguageData(_Data):
     def _describe_records(self) -> list[tuple[str, str]]:
         rows = [] if self.system is None else [("System text", quote(self.system))]
         if self.image:
-            rows.append(("Images", f"one in each record, {self.image.model_dump_json(exclude_none=True)}"))
+            rows.append(("Images", self.image.describe()))
         if self.trainer_roles:
             rows.append(("Trainer reads", ", ".join(sorted(set(self.trainer_roles.values())))))
         too_long = {"skip": "left out", "cut": "truncated", "split": "read whole, in windows"}[self.too_long]
@@ -198,13 +193,6 @@ class ChatData(_LanguageData):
         if self.json_schema is not None and self.multi_label:
             raise ValueError(
                 "a completion is either JSON or a set of labels: remove json_schema or multi_label"
-            )
-        fields = list_json_fields(self.json_schema or {})
-        if len(fields) > MAX_JSON_FIELDS or not all(
-            re.fullmatch(JSON_FIELD_PATTERN, each) for each in fields
-        ):
-            raise ValueError(
-                f"json_schema may have {MAX_JSON_FIELDS} top-level properties of 1 to 80 characters"
             )
         # Raises `ValueError` for numbers that have no canonical form, and so no digest.
         rfc8785.dumps(self.json_schema)
@@ -453,9 +441,8 @@ def list_metrics(data: Data) -> tuple[str, ...]:
     """Return the sums that a validation reports, the main one first. A plugin's kind may add its own."""
     if data.labels:
         return ("auroc",) if predicts_risk(data) else ("accuracy", "loss_nats")
-    if (schema := get_json_schema(data)) is not None:
-        by_field = (f"{field}.{name}" for field in list_json_fields(schema) for name in FACT_METRICS)
-        return (*EXTRACTION_METRICS, "truncated", *by_field, "loss_nats")
+    if get_json_schema(data) is not None:
+        return (*EXTRACTION_METRICS, "truncated", "loss_nats")
     label_sets = ("f1",) if isinstance(data, ChatData) and data.multi_label else ()
     return (*label_sets, *data.tags.metrics, "loss_nats")
 
@@ -472,11 +459,6 @@ def get_label_shares(data: Data) -> tuple[float, ...] | None:
 def get_json_schema(data: Data) -> dict[str, JsonValue] | None:
     """Return the schema of a task's completions, or None if they are not JSON."""
     return data.json_schema if isinstance(data, ChatData) else None
-
-
-def list_json_fields(schema: Mapping[str, JsonValue]) -> list[str]:
-    """Return the sorted names of a schema's top-level properties."""
-    return sorted(fields) if isinstance(fields := schema.get("properties"), dict) else []
 
 
 def uses_reasoning(data: Data) -> bool:

@@ -62,3 +62,13 @@ class ImageSettings(PixelScale):
     def scale(self) -> PixelScale:
         """The settings without the size."""
         return PixelScale(modality=self.modality, unit=self.unit, window=self.window)
+
+    def describe(self) -> str:
+        """Tell a hospital what the task reads."""
+        window = {None: "", "header": ", in its own window"}.get(
+            self.window, f", in the window of {self.window} {self.unit or ''}".rstrip()
+        )
+        return (
+            f"one {self.modality or 'image'} in each record, resized to {self.image_size} pixels{window}. "
+            "Text within the pixels is neither removed nor searched for identifiers"
+        )

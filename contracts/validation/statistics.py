@@ -15,21 +15,16 @@ from pydantic import BaseModel, ConfigDict, Field, model_validator
 from contracts.api.base import Name, StrictInteger
 from contracts.api.statistics import DatasetStatistics
 from contracts.digests import Digest
-from contracts.task.data import (
-    FACT_METRICS,
-    JSON_FIELD_PATTERN,
-    MAX_JSON_FIELDS,
-    Data,
-    get_label_shares,
-    predicts_risk,
-)
+from contracts.task.data import Data, get_label_shares, predicts_risk
 
 MAX_LOG_ODDS = 16.0
 MAX_RISK_BINS = 200
 LOG_ODDS_DECIMALS = 2
 MAX_GENERATED = 32
 """The records of a site for which a language model writes a completion."""
-_MAX_METRICS = 20 + MAX_JSON_FIELDS * len(FACT_METRICS)
+MAX_JSON_FIELDS, JSON_FIELD_PATTERN = 100, r"[^\x00-\x1f]{1,80}"
+"""The fields of a JSON completion that get three metrics of their own, such as `dose.f1`."""
+_MAX_METRICS = 20 + 3 * MAX_JSON_FIELDS
 _PRIVATE_EDGES = (-6, -4, -3, -2.2, -1.5, -0.9, -0.3, 0.3, 0.9, 1.5, 2.2, 3, 4, 6)
 """In log odds, around the task's public prevalence. The outer bins also take what lies beyond them."""
 _WIDE_EDGES = (-10, -8, -6.5, -5.2, *_PRIVATE_EDGES[1:-1], 5.2, 6.5, 8, 10)

@@ -162,6 +162,6 @@ def _has_own_encoding(data: Data) -> bool:
 
 
 def _describe_encoding(data: Data) -> object:
-    return (
-        data.model_dump(include={"kind", "options"}) if _has_own_encoding(data) else data.tags.record_format
-    )
+    if _has_own_encoding(data):
+        return data.model_dump(include={"kind", "options"})
+    return data.tags.record_format, data.image

@@ -136,7 +136,7 @@ def summarize_in_groups(kind: AnyKind, test: Cohort, min_patients: int) -> Valid
 def summarize_privately(kind: AnyKind, test: Cohort, settings: DifferentialPrivacy) -> ValidationStatistics:
     """Sum the results of one record per patient, with Gaussian noise."""
     std, group_std = compute_noise_stds(
-        kind.data, settings.validation_noise_multiplier, len(kind.list_scores())
+        kind.data, settings.validation_noise_multiplier, len(_list_bounded_scores(kind))
     )
     summarize = _count_with_noise if predicts_risk(kind.data) else _sum_with_noise
     return ValidationStatistics(
@@ -147,6 +147,10 @@ def summarize_privately(kind: AnyKind, test: Cohort, settings: DifferentialPriva
             for column, groups in _divide(kind.data, test)
         },
     )
+
+
+def _list_bounded_scores(kind: AnyKind) -> dict[str, float]:
+    return {name: limit for name, limit in kind.list_scores().items() if math.isfinite(limit)}
 
 
 def _select_scored(cohort: Cohort, name: str) -> Cohort:
@@ -226,7 +230,7 @@ def _count_with_noise(kind: AnyKind, cohort: Cohort, noise: float) -> CohortStat
 def _sum_with_noise(kind: AnyKind, cohort: Cohort, std: float) -> CohortStatistics:
     """Sum the clipped scores. In units of its limit, a patient adds up to 1 to each sum and to the count."""
     metrics = {}
-    for name, limit in kind.list_scores().items():
+    for name, limit in _list_bounded_scores(kind).items():
         exact = kind.sum_scores(name, [each.scores for each in cohort if name in each.scores], limit)
         noisy = MetricSums(
             numerator=_add_noise(exact.numerator, std * limit),

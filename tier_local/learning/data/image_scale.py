@@ -1,5 +1,6 @@
 """The data dictionary of an image task: proposing its window, unit and modality, and applying them."""
 
+import hashlib
 import json
 import math
 from collections import Counter
@@ -83,14 +84,27 @@ def describe_scale(scale: PixelScale) -> str:
 
 
 def store_image(file: str, task: ImageSettings) -> str:
-    """Window and resize an image file in base64, and return it as a PNG without the original's metadata.
+    """Window and resize an image file in base64, and return a PNG without the original's metadata.
+
+    The result is a data URL (RFC 2397). Its parameter `original` is a digest of the original pixels, by which
+    a withdrawn image is recognized under any settings.
 
     Raises:
         InvalidRecordError: It is no image, or contradicts the task.
     """
-    image = Image.fromarray(apply_scale("image", Pixels.decode("image", file), task))
-    resized = image.resize((task.image_size, task.image_size), Image.Resampling.BILINEAR)
-    return Pixels(np.asarray(resized), task.scale).encode()
+    pixels = Pixels.decode("image", file)
+    # An identifier in hexadecimal decodes to a few pixels.
+    if min(pixels.values.shape[:2]) < MIN_IMAGE_SIZE:
+        raise InvalidRecordError("image", f"not an image of at least {MIN_IMAGE_SIZE} pixels on each side")
+    if finding := _compare(pixels, task):
+        # The remedy would be a mapping, which needs a task with columns.
+        cause = explain_finding(finding, task).partition(";")[0]
+        raise InvalidRecordError("image", f"its pixels {cause}; export them as the task's data.image says")
+    if _is_blank(values := apply_scale("image", pixels, task)) and pixels.needs_window:
+        raise InvalidRecordError("image", "nearly all black or white in the task's window")
+    resized = Image.fromarray(values).resize((task.image_size, task.image_size), Image.Resampling.BILINEAR)
+    original = hashlib.sha256(pixels.values.tobytes()).hexdigest()
+    return f"data:image/png;original={original};base64,{Pixels(np.asarray(resized), task.scale).encode()}"
 
 
 def load_image(stored: str, task: ImageSettings) -> Image.Image:
@@ -112,6 +126,10 @@ def _compare(pixels: Pixels, task: PixelScale) -> Finding | None:
     if isinstance(task.window, IntensityWindow):
         return None if own.unit == task.unit else Finding.OTHER_UNIT
     return None if task.window and isinstance(own.window, IntensityWindow) else Finding.NO_WINDOW
+
+
+def _is_blank(grey: NDArray[np.uint8]) -> bool:
+    return bool(((grey > _NEARLY_BLACK) & (grey < 255)).mean() < _MIN_VISIBLE)
 
 
 def explain_finding(finding: Finding, task: PixelScale) -> str:
@@ -174,9 +192,7 @@ class ImageReader(CellReader):
             cell = pixels.encode()
         finding = _compare(pixels, self.scale)
         if not (finding or self.own.confirmed) and pixels.needs_window:
-            grey = apply_scale(self.name, pixels, self.scale)
-            if ((grey > _NEARLY_BLACK) & (grey < 255)).mean() < _MIN_VISIBLE:
-                finding = Finding.BLANK
+            finding = Finding.BLANK if _is_blank(apply_scale(self.name, pixels, self.scale)) else None
         observe(self.name, finding)
         return cell
 

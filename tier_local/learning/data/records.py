@@ -69,7 +69,7 @@ class Record:
         fields: In a task without a causal language model, the values by column, instead of `messages`.
         trainer_columns: The cells from which the messages were made, as a JSON object, for a trainer.
         subgroup_fields: The values of the columns that only form subgroups. No model or plugin gets them.
-        image: The image that precedes the first prompt, as a PNG in base64.
+        image: The image that precedes the first prompt, as `store_image` returns it.
     """
 
     messages: tuple[Message, ...]
@@ -82,8 +82,9 @@ class Record:
 
     @cached_property
     def parts(self) -> list[tuple[str, str]]:
-        """The digest of any image, and then each message's role and text."""
-        image = [("image", sha256_digest(self.image.encode()))] if self.image else []
+        """A digest of any image's original, and then each message's role and text."""
+        # The URL's header names the original.
+        image = [("image", sha256_digest(self.image.partition(",")[0].encode()))] if self.image else []
         return image + [(message.role, message.content) for message in self.messages]
 
     @cached_property
@@ -114,7 +115,7 @@ class _Line(_Part):
     patient: Annotated[StrictStr, Field(pattern="^[0-9a-f]{32}$")] | None = None
     # As text, so that `parse_record` cannot take a column's name for a key of the line.
     trainer_columns: StrictStr | None = None
-    image: Annotated[StrictStr, Field(min_length=1)] | None = None
+    image: Annotated[StrictStr, Field(pattern="^data:image/png;original=[0-9a-f]{64};base64,")] | None = None
 
     @property
     def patient_hash(self) -> bytes | None:

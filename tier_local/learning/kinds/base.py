@@ -403,7 +403,8 @@ class TaskKind(ModelLoader[ExampleT], RecordEncoder[ExampleT]):
     def list_scores(self) -> Mapping[str, float]:
         """Return the scores whose means a validation reports, each with the limit of a private task.
 
-        Scores are not negative. A task with two labels reports its risks instead.
+        Scores are not negative. A private task leaves out those whose limit is infinite. A task with two
+        labels reports its risks instead.
         """
         return {"accuracy": 1.0, LOSS: MAX_LOSS_NATS} if self.data.labels else {LOSS: MAX_LOSS_NATS}
 

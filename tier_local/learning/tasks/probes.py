@@ -1,6 +1,8 @@
 """A task's probe records on its author's machine, where the model cache holds them by digest."""
 
 import random
+from bisect import bisect_right
+from itertools import accumulate
 from pathlib import Path
 
 from collegium.common.system.files import atomic_write
@@ -25,8 +27,12 @@ def store_probes(checked: CheckResult, max_records: int, model_cache: Path) -> P
             f"a task needs at least {MIN_PROBES} distinct probe records, not {len(lines)}"
         )
     lines = random.Random(0).sample(lines, min(max_records, len(lines)))
-    if len(data := b"".join(line + b"\n" for line in lines)) > MAX_PROBE_BYTES:
-        raise InvalidInputError(f"the probe records exceed {MAX_PROBE_BYTES:,} bytes; give fewer")
+    lines = lines[: bisect_right(list(accumulate(len(line) + 1 for line in lines)), MAX_PROBE_BYTES)]
+    if len(lines) < min(MIN_PROBES, max_records):
+        raise InvalidInputError(
+            f"{MIN_PROBES} probe records exceed {MAX_PROBE_BYTES:,} bytes; shorten them, or lower image_size"
+        )
+    data = b"".join(line + b"\n" for line in lines)
     probes = Probes(digest=sha256_digest(data), size_bytes=len(data), records=len(lines))
     make_output_folder((file := _get_file(probes, model_cache)).parent)
     atomic_write(file, data)

@@ -118,7 +118,7 @@ class Task:
         make_output_folder(path.parent)
         atomic_write(path, draft.to_toml().encode())
 
-    def update(self, **changes: Any) -> Self:
+    def update(self, /, **changes: Any) -> Self:
         """Return a copy with some settings changed. Tables are merged, and None removes a key."""
         for key in changes.keys() & _FILE_KEYS:
             changes.setdefault(f"{key}_digest", None)

@@ -74,6 +74,7 @@ def test_page_gives_the_default_terms() -> None:
 
 def test_a_draft_with_a_key_of_noisy_votes_is_refused_by_name(tmp_path: Path) -> None:
     task = Task(tomllib.loads(first_code_block("toml")))
-    task.update(privacy={"epsilon": 8, "unit": "record", "vote_clip_nats": 2.0}).save(tmp_path / "task.toml")
+    privacy = {"epsilon": 8, "unit": "record", "vote_clip_nats": 2.0}
+    task.update(privacy=privacy, training={"epochs": None}).save(tmp_path / "task.toml")
     with pytest.raises(InvalidInputError, match="vote_clip_nats"):
         Task.load(tmp_path / "task.toml")

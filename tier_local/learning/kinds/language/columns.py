@@ -16,6 +16,7 @@ from typing import Any
 
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.cells import has_value, parse_cell
+from tier_local.learning.data.image_files import IMAGE_SUFFIXES
 from tier_local.learning.data.layout import PATIENT_COLUMNS, Columns, Header, get_nested, simplify_name
 from tier_local.learning.data.row_files import RowFile
 
@@ -165,6 +166,13 @@ def is_media_field(name: object, value: Any) -> bool:
     return (cell := parse_cell(value)) != [] and not isinstance(cell, bool)
 
 
+def _is_image_cell(value: Any) -> bool:
+    """Return whether a cell is the path of an image, or holds one as Hugging Face's Parquet files do."""
+    if isinstance(value, Mapping):
+        return value.keys() == {"bytes", "path"}
+    return isinstance(value, str) and value.lower().endswith(IMAGE_SUFFIXES)
+
+
 def _refuse_unsupported_data(file: RowFile, columns: Columns, named: Columns) -> None:
     """Refuse formats whose other columns change what the prompt or the completion means."""
     # Each check reads the file again, so it runs only if a name calls for it.
@@ -177,7 +185,9 @@ def _refuse_unsupported_data(file: RowFile, columns: Columns, named: Columns) ->
         _refuse_rated_completions(file, columns, named)
     if any(map(_GRADE.fullmatch, unused)):
         _refuse_graded_completions(file, columns, named)
-    if any(map(_MEDIA_NAME.fullmatch, unused)):
+    if any(map(_MEDIA_NAME.fullmatch, unused)) or any(
+        _is_image_cell(each) for row in Header(file).rows for each in row.values()
+    ):
         _refuse_media(file, columns)
 
 
@@ -288,13 +298,21 @@ def _refuse_media(file: RowFile, columns: Columns) -> None:
     prompt_names = _simplify_columns(columns, "prompt")
     for fields, unused in _read_unused(file, columns):
         for key, name in unused.items():
-            if not ((found := _MEDIA_NAME.fullmatch(key)) and is_media_field(name, fields[name])):
+            found = _MEDIA_NAME.fullmatch(key)
+            if not (
+                is_media_field(name, fields[name])
+                or ("image" not in columns and _is_image_cell(fields[name]))
+            ):
                 continue
             prompts = [get_nested(fields, each) for each in columns.get("prompt", ())]
             material = [
                 get_nested(fields, each) for role in ("input", "context") for each in columns.get(role, ())
             ]
-            requests = {"question"} if found["location"] else {"question", "prompt", "instruction", "query"}
+            requests = (
+                {"question"}
+                if not found or found["location"]
+                else {"question", "prompt", "instruction", "query"}
+            )
             if (
                 "messages" in columns
                 or any(
@@ -304,10 +322,14 @@ def _refuse_media(file: RowFile, columns: Columns) -> None:
                 or MEDIA_PLACEHOLDER.search(str([prompts, material]))
                 or (prompt_names & requests and not any(map(has_value, material)))
             ):
+                remedy = (
+                    "a record can have only one image"
+                    if "image" in columns
+                    else f"draft with --column image={name} to read one image per record"
+                )
                 raise InvalidInputError(
-                    f"{file.path} has prompts with images, audio or video in its column {name!r}, but the "
-                    f"task would learn only text; pass --column image={name} for one image per record, or "
-                    "remove that column if the text stands on its own"
+                    f"{file.path} has prompts with images, audio or video in its column {name!r}, which the "
+                    f"task would not read: {remedy}. Remove that column if the text stands without it"
                 )
 
 

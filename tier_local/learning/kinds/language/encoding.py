@@ -171,6 +171,7 @@ class Encoder(RecordEncoder[Example]):
     ) -> None:
         data = require_language_data(data)
         self.tokenizer, self.data, self.images = tokenizer, data, images
+        self.synthetic_image = images.probe if images else None
         self.chat_template = (
             _FIXED_DATE
             + get_chat_template(
@@ -228,7 +229,7 @@ class Encoder(RecordEncoder[Example]):
                 raise InvalidInputError(f"data/max_tokens: an image alone takes {start} tokens; raise it")
             input_ids[:start] = tokens
         loss_mask = (np.arange(length) >= start) & (not self.label_token_ids)
-        return Example(input_ids, loss_mask, stratum, image=self.images.probe if self.images else None)
+        return Example(input_ids, loss_mask, stratum, image=self.synthetic_image)
 
     def encode_prompt(self, messages: Sequence[Message], image: str | None = None) -> NDArray[np.int32]:
         """Tokenize `messages` followed by the generation prompt; return int32 ids of shape `(T,)`.

@@ -91,9 +91,10 @@ _LOAD_TOKENIZER = """tokenizer = transformers.AutoTokenizer.from_pretrained(".")
 """
 _LOAD_PROCESSOR = """tokenizer = transformers.AutoProcessor.from_pretrained(".")
 
-from PIL import Image
+from PIL import Image, ImageOps
 
-image = Image.open("image.png").convert("RGB").resize(({size}, {size}), Image.Resampling.BILINEAR)"""
+image = ImageOps.exif_transpose(Image.open("image.png")).convert("RGB")
+image = image.resize(({size}, {size}), Image.Resampling.BILINEAR)"""
 _CALL = """{load}
 text = "Your prompt"
 messages = {messages}

@@ -5,6 +5,7 @@ an entity counts only if all of it is right. A null or an empty list states no f
 """
 
 import json
+import re
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
@@ -14,7 +15,8 @@ from typing import Any, NoReturn
 import jsonschema_rs
 import rfc8785
 
-from contracts.task.data import EXTRACTION_METRICS, FACT_METRICS, list_json_fields
+from contracts.task.data import EXTRACTION_METRICS
+from contracts.validation.statistics import JSON_FIELD_PATTERN, MAX_JSON_FIELDS
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.cells import parse_cell
 from tier_local.learning.data.disclosure import Tally
@@ -22,6 +24,7 @@ from tier_local.learning.data.records import InvalidRecordError
 from tier_local.learning.kinds.language.chat_templates import join_reasoning, split_reasoning
 
 _TYPES = {dict: "object", list: "array", str: "string", bool: "boolean", int: "number", float: "number"}
+_FACT_METRICS = ("f1", "precision", "recall")
 _MAX_PROPOSED_DEPTH = 6
 
 _Facts = Counter[tuple[tuple[str, ...], str]]
@@ -65,7 +68,9 @@ class Extraction:
             )
         except (ValueError, jsonschema_rs.ReferencingError) as error:
             raise InvalidInputError(f"data/json_schema: {str(error).splitlines()[0]}") from None
-        self._fields = list_json_fields(schema)
+        names = (name for name in schema.get("properties", ()) if re.fullmatch(JSON_FIELD_PATTERN, name))
+        self._fields = sorted(names)[:MAX_JSON_FIELDS]
+        self.field_metrics = [f"{field}.{name}" for field in self._fields for name in _FACT_METRICS]
         self.allows_null = self._validator.is_valid(None)
         """Whether a null in the completion's column is the value `null`, and not a missing completion."""
         # Every resample of a test set scores the same pairs again.
@@ -95,7 +100,7 @@ class Extraction:
         scores = dict.fromkeys(EXTRACTION_METRICS, 0.0)
         if text is not None:
             # Finding no fact where there is none is right.
-            scores |= _compare(found, expected) or dict.fromkeys(FACT_METRICS, 1.0)
+            scores |= _compare(found, expected) or dict.fromkeys(_FACT_METRICS, 1.0)
             scores["valid_json"] = float(self._validator.is_valid(json.loads(text)))
             scores["exact_match"] = float(text == expected_text)
         for field in self._fields:
@@ -170,6 +175,6 @@ def _select(facts: _Facts, field: str) -> _Facts:
 
 
 def _compare(found: _Facts, expected: _Facts) -> dict[str, float]:
-    """Return those of `FACT_METRICS` that do not divide by zero."""
+    """Return those of F1, precision and recall that do not divide by zero."""
     correct, sizes = (found & expected).total(), {"precision": found.total(), "recall": expected.total()}
     return {name: correct / size for name, size in ({"f1": fmean(sizes.values())} | sizes).items() if size}

@@ -1,5 +1,6 @@
 """The kinds `chat`, `choices` and `text`, which fine-tune a causal language model."""
 
+import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from itertools import groupby
@@ -117,8 +118,7 @@ class CausalLm(TaskKind[Example]):
         """Decode a record's tokens, with ⟦ and ⟧ around those in the loss mask."""
         if is_synthetic:
             conversation = build_synthetic_conversation(line, self.data, "options" in layout.columns)
-            image = self.encoder.images.probe if self.encoder.images else None
-            line = replace(conversation, image=image).to_json_line(self.data)
+            line = replace(conversation, image=self.encoder.synthetic_image).to_json_line(self.data)
         full = self.encoder.encode_untruncated(record := RecordReader(self.data).record(line))
         example = self.encoder.truncate(record, full)
         windows = [full] if example is None else self.encoder.split(example)
@@ -262,7 +262,7 @@ class CausalLm(TaskKind[Example]):
         """Return the accuracy of labels, with the risk metrics for two; or the scores of completions."""
         if isinstance(self.data, ChatData):
             scores = list(map(self._score_completion, outputs, targets))
-            return average_scores(scores, list_metrics(self.data))
+            return average_scores(scores, self.list_scores())
         risks = compute_risk_metrics(outputs, targets) if outputs.shape[1] == 2 else {}
         return {"accuracy": float((outputs.argmax(axis=1) == targets).mean())} | risks
 
@@ -271,7 +271,9 @@ class CausalLm(TaskKind[Example]):
         if not isinstance(self.data, ChatData):
             return super().list_scores()
         limits = {"chrf": 100.0, **super().list_scores()}
-        return {name: limits.get(name, 1.0) for name in list_metrics(self.data)}
+        # Every further sum would add noise to all others, so a private validation leaves the fields out.
+        by_field = dict.fromkeys(self._extraction.field_metrics if self._extraction else (), math.inf)
+        return {name: limits.get(name, 1.0) for name in list_metrics(self.data)} | by_field
 
     def score_examples(
         self,
@@ -350,8 +352,11 @@ class CausalLm(TaskKind[Example]):
         max_new_tokens: int | None = None,
         on_text: Callable[[str], None] | None = None,
     ) -> list[str]:
-        """Complete conversations greedily. A classifier is not constrained to its labels."""
-        prompts = [Example.from_prompt(self.encoder.encode_prompt(each)) for each in conversations]
+        """Complete conversations greedily, after a canary's image. A classifier may leave its labels."""
+        image = self.encoder.synthetic_image
+        prompts = [
+            Example.from_prompt(self.encoder.encode_prompt(each, image), 0, image) for each in conversations
+        ]
         limits = [max_new_tokens] * len(prompts) if max_new_tokens else None
         return list(map(str, self._complete(model, adapter, prompts, lambda *_: None, limits, on_text)))
 
@@ -359,7 +364,8 @@ class CausalLm(TaskKind[Example]):
         """Return one exchange, or in a text task one note."""
         if isinstance(self.data, TextData):
             return Record((Message(role="user", content=f"{prompt} {secret}"),), 0)
-        return Record((Message(role="user", content=prompt), Message(role="assistant", content=secret)), 0)
+        turns = Message(role="user", content=prompt), Message(role="assistant", content=secret)
+        return Record(turns, 0, image=self.encoder.synthetic_image)
 
     def _name_image(self, columns: Mapping[str, str]) -> Mapping[str, str]:
         if "image" in columns and not self.data.image:

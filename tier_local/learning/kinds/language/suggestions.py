@@ -281,6 +281,8 @@ def _fit_records(request: DraftRequest, model: Path) -> DraftSettings:
         sample = _sample_records(stats, plain, layouts)
     for warning in review_tokens(sample.inspections):
         request.warn(warning)
+    for reason, count in sample.rejected.items():
+        request.warn(f"{count} sampled record(s) would be rejected: {reason}")
     data = sample.encoder.data
     section = {"kind": data.kind, **data.model_dump(exclude_defaults=True)}
     # The user's options become keys of their own.
@@ -290,10 +292,7 @@ def _fit_records(request: DraftRequest, model: Path) -> DraftSettings:
         section["prompt"] = data.prompt
         if len(set(map(normalize_label, data.labels))) < len(data.labels):
             request.warn("some labels differ only in case; merge any that mean the same, in the prompt too")
-    elif stats.is_extraction:
-        for reason, count in sample.rejected.items():
-            request.warn(f"{count} sampled record(s) would be rejected: {reason}")
-    elif 1 < len(stats.completions.count_patients()) <= stats.records.total() / 3:
+    elif not stats.is_extraction and 1 < len(stats.completions.count_patients()) <= stats.records.total() / 3:
         request.warn(
             "the completions recur, but this is no classification task: that needs single exchanges with one "
             f"system prompt, and labels that {MIN_PATIENTS} patients share and that hold no identifier"
@@ -451,6 +450,8 @@ def _build_data_spec(stats: _DatasetStats, system: str | None, image: ImageSetti
             multi_label="labels" in stats.roles,
             json_schema=propose_schema(stats.structured) if stats.is_extraction else None,
         )
+    if system and stats.system:
+        raise InvalidInputError("the records have a system message of their own, so omit --system")
     hint, counts = "", merge_spellings(stats.completions.count_rows())
     if stats.options:
         hint = "\n\nAnswer with the letter of one option."

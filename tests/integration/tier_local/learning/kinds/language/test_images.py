@@ -46,7 +46,7 @@ def draft(folder: Path, data: Any, family: str = "idefics3", **options: Any) -> 
 
 
 def open_image(cell: str) -> Image.Image:
-    return Image.open(io.BytesIO(base64.b64decode(cell))).convert("RGB")
+    return Image.open(io.BytesIO(base64.b64decode(cell.rpartition(",")[2]))).convert("RGB")
 
 
 @pytest.mark.parametrize("blocks", [None, 1])
@@ -166,8 +166,16 @@ def test_no_image_is_dropped_or_rescaled_in_silence(tmp_path: Path) -> None:
         RecordReader(task.update(data={"image": None}).spec.data).record(checked.lines[0])
     with pytest.raises(InvalidRecordError):
         RecordReader(task.spec.data).record(json.dumps({"text": "Bright?", "label": "no"}).encode())
+    larger = task.update(data={"image": {"image_size": 32}})
     with pytest.raises(InvalidInputError, match="size"):
-        task.update(data={"image": {"image_size": 32}}).load_kind().encode(checked.records)
+        larger.load_kind().encode(checked.records)
+    # A withdrawal must outlast another registration.
+    assert [each.identity for each in larger.check(rows).records] == [
+        each.identity for each in checked.records
+    ]
+    assert len(task.check([*rows, rows[0] | {"scan": "9f" * 16}]).records) == len(rows)
+    with pytest.raises(InvalidInputError, match="--column image=scan"):
+        draft(tmp_path, [row | {"scan": "1.png"} for row in rows], columns={})
     with pytest.raises(InvalidInputError, match="LoRA"):
         task.update(adapter=None).update(adapter={"method": "ia3"}).load_kind()
     with pytest.raises(InvalidInputError, match="reads no images"):
@@ -189,5 +197,8 @@ def test_dicom_is_windowed_and_gives_its_patient_but_no_metadata(tmp_path: Path)
     window = {"window": {"center": 80, "width": 100}}
     checked = draft(tmp_path, file, one_row_per_person=False, options=window).check(file)
     assert len(set(checked.patients)) == 12
-    assert b"SECRET" not in base64.b64decode(image := checked.records[0].image or "")
+    assert b"SECRET" not in base64.b64decode((image := checked.records[0].image or "").partition(",")[2])
     assert open_image(image).getpixel((8, 8)) == (128, 128, 128)
+    blank = {"window": {"center": 30_000, "width": 100}}
+    with pytest.raises(InvalidInputError, match="black"):
+        draft(tmp_path, file, one_row_per_person=False, options=blank)
