@@ -277,8 +277,8 @@ class Terms(BaseModel):
             f"A network that is admitted after the task was created {notice} for its seat, and every network "
             "can revoke its approval at any time; from that moment it begins no work, which can count as "
             "silence in a round that is still open.",
-            f"{self.describe_fault_tolerance()} A private task without probe records has no scores, and "
-            "survives none.",
+            self.describe_fault_tolerance(),
+            "A private task without probe records has no scores, and survives no dishonest network.",
             money,
         )
 

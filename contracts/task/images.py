@@ -65,9 +65,9 @@ class ImageSettings(PixelScale):
 
     def describe(self) -> str:
         """Tell a hospital what the task reads."""
-        window = {None: "", "header": ", in its own window"}.get(
-            self.window, f", in the window of {self.window} {self.unit or ''}".rstrip()
-        )
+        window = ", in its own window" if self.window else ""
+        if isinstance(self.window, IntensityWindow):
+            window = f", in the window of {self.window} {self.unit or ''}".rstrip()
         return (
             f"one {self.modality or 'image'} in each record, resized to {self.image_size} pixels{window}. "
             "Text within the pixels is neither removed nor searched for identifiers"

@@ -6,9 +6,10 @@ import runpy
 from pathlib import Path
 
 import pytest
+from transformers import LlamaConfig, LlamaForCausalLM
 
 import collegium
-from deploy.demo import random_llama
+from tests.support.chat_tokenizer import make_tokenizer
 from tests.support.paths import REPOSITORY
 from tier_local.learning.models import model_cache
 
@@ -29,7 +30,10 @@ def test_a_job_prints_five_scores_and_its_cost(file: Path, tmp_path: Path) -> No
     cards = [{"input": f"Bed {at}?", "output": f"Ward {at % 3}."} for at in range(2400)]
     for name, rows in ({"flashcards": cards} | {name: [row] * 2 for name, row in EXAMS.items()}).items():
         (data / f"{name}.jsonl").write_text("\n".join(map(json.dumps, rows)))
-    random_llama.write(tmp_path / "tiny")
+    tokenizer = make_tokenizer()
+    tokenizer.save_pretrained(tmp_path / "tiny")
+    sizes = {"hidden_size": 64, "intermediate_size": 64, "num_hidden_layers": 1, "num_attention_heads": 2}
+    LlamaForCausalLM(LlamaConfig(vocab_size=len(tokenizer), **sizes)).save_pretrained(tmp_path / "tiny")
     source, _ = model_cache.fetch_for_draft(str(tmp_path / "tiny"), tmp_path / "cache")
     task = collegium.Task.load(file, tmp_path / "cache")
     task = task.update(model=str(source), rounds=1, training={"steps": 1}, data={"max_tokens": 128})

@@ -23,6 +23,7 @@ def test_from_the_script_to_the_export(tmp_path: Path, monkeypatch: pytest.Monke
     rows = [{"prompt": f"Bed {at}?", "completion": f"It is bed {at} of ward 3."} for at in range(300)]
     Path("notes.jsonl").write_text("\n".join(map(json.dumps, rows)))
     (commands,) = re.findall(r"```sh\n(.*?)```", (example / "README.md").read_text(), re.DOTALL)
+    commands = commands.replace("export run", "export --base=tiny run")
     for command in re.sub(r"HuggingFaceTB/\S+", "./tiny", commands).replace("\\\n", "").splitlines():
         run_command(*shlex.split(command)[1:], "--model-cache=cache")
     losses = collegium.Run.load("run", "cache").evaluate(rows[:20], num_generated=0).models

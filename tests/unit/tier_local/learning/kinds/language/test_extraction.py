@@ -39,7 +39,7 @@ def test_an_item_of_a_list_counts_whole_and_as_often_as_it_occurs() -> None:
 
 def test_records_without_a_field_do_not_raise_its_score() -> None:
     scores = [Extraction(SCHEMA).score("{}", each) for each in ["{}"] * 9 + ['{"mg":5}']]
-    found = average_scores(scores, Extraction(SCHEMA).field_metrics)
+    found = average_scores(scores, ["f1", *Extraction(SCHEMA).field_metrics])
     assert (found["f1"], found["mg.f1"]) == (0.9, 0)
     assert "drug.f1" not in found
 
