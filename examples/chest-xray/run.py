@@ -38,10 +38,9 @@ def run(options: Options) -> Iterator[Result]:
     else:
         train, test = list(map(generate_image, range(18))), list(map(generate_image, range(18, 22)))
     task = options.load_task(HERE / "task.toml")
-    # A hospital with so few images holds out fewer than the ten that its policy wants for a vote.
-    trained = options.simulate(
-        task, train, networks=3, validate=False, baselines=not options.small, policy={"min_group_records": 1}
-    )
+    # The small form's voters have one image each, and so cannot judge.
+    small = {"baselines": False, "terms": {"tolerance": 4}} if options.small else {}
+    trained = options.simulate(task, train, networks=3, validate=False, **small)
     evaluation = trained.evaluate(test)
     yield Comparison("AUROC", evaluation, "auroc")
     yield Comparison("Loss in nats", evaluation, "loss_nats")
