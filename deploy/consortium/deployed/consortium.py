@@ -156,13 +156,18 @@ class DeployedConsortium:
             with council_approval(hub.client, layout, CreateTask(terms=terms)):
                 task = int(hub.run_command("submit", str(built.folder), "--wait")["task"])
             self.approve_task(task)
-            if terms.has_money:
+            training = len(self.consortium.training_folders)
+            if terms.has_money or training < len(self.nodes):
                 hub.supervisor.wait_for(
-                    lambda: len(hub.client.task(task).approved) == len(self.consortium.training_folders),
+                    lambda: len(hub.client.task(task).approved) == training,
                     "the approvals",
                     COMMAND_TIMEOUT_S,
                 )
+            if terms.has_money:
                 fund_task(hub, task, self.nodes)
+            if training < len(self.nodes):
+                # A network that only validates never signs, and the task would wait for it.
+                hub.client.start_task(task)
         return task
 
     def approve_task(self, task: int) -> None:

@@ -112,7 +112,8 @@ class Hub:
         random_llama.write(model := self.site.home / "random-llama")
         resolve_source(str(model), self.site.home / "models")
         (self.site.home / "draft.json").write_text(json.dumps(draft()))
-        options = "--model-cache models --out task --term rounds=1 --term min_seats=2"
+        # It must not wait for a member that an earlier test has admitted.
+        options = "--model-cache models --out task --term rounds=1 --term min_seats=2 --term enrolment_s=0"
         self.execute_action(self.cli_json(f"submit draft.json {options}")["action"])
         return model
 
