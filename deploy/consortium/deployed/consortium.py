@@ -167,7 +167,7 @@ class DeployedConsortium:
                 fund_task(hub, task, self.nodes)
             if training < len(self.nodes):
                 # A network that only validates never signs, and the task would wait for it.
-                hub.client.start_task(task)
+                hub.client.call("POST", f"/v1/tasks/{task}/start")
         return task
 
     def approve_task(self, task: int) -> None:
