@@ -166,7 +166,7 @@ SUITES: Mapping[str, Sequence[Batch]] = {
             ("integration/tier_global", "integration/deploy"), 5, ("tier_global/flower", "deploy/consortium")
         ),
         Batch(("browser",), 7, ("orchestrator/dashboard", "tier_local/hospital/static")),
-        Batch(("examples",), 8, ("examples",), shares_fixtures=False),
+        Batch(("examples",), 14, ("examples",), shares_fixtures=False),
         Batch(
             ("compatibility",),
             9,
@@ -202,7 +202,7 @@ SUITES: Mapping[str, Sequence[Batch]] = {
     ],
     "release": [
         Batch(("bench",), 13, ("contracts/aggregation", "contracts/adapter"), shares_fixtures=False),
-        Batch(("soak",), 7, ("tier_global/daemon", "orchestrator/worker")),
+        Batch(("soak",), 10, ("tier_global/daemon", "orchestrator/worker")),
     ],
 }
 BATCHES = {f"{name}/{number}": batch for name, own in SUITES.items() for number, batch in enumerate(own, 1)}

@@ -39,7 +39,7 @@ def run(options: Options) -> Iterator[Result]:
         train, test = list(map(generate_image, range(18))), list(map(generate_image, range(18, 22)))
     task = options.load_task(HERE / "task.toml")
     # The small form's voters have one image each, and so cannot judge.
-    small = {"baselines": False, "terms": {"tolerance": 4}} if options.small else {}
+    small = {"baselines": False, "terms": {"tolerance": 2}} if options.small else {}
     trained = options.simulate(task, train, networks=3, validate=False, **small)
     evaluation = trained.evaluate(test)
     yield Comparison("AUROC", evaluation, "auroc")
