@@ -134,7 +134,7 @@ SUITES: Mapping[str, Sequence[Batch]] = {
         ),
         Batch(
             ("faults",),
-            10,
+            8,
             (
                 "orchestrator/worker",
                 "orchestrator/chain",
@@ -165,11 +165,11 @@ SUITES: Mapping[str, Sequence[Batch]] = {
         Batch(
             ("integration/tier_global", "integration/deploy"), 5, ("tier_global/flower", "deploy/consortium")
         ),
-        Batch(("browser",), 7, ("orchestrator/dashboard", "tier_local/hospital/static")),
+        Batch(("browser",), 6, ("orchestrator/dashboard", "tier_local/hospital/static")),
         Batch(("examples",), 14, ("examples",), shares_fixtures=False),
         Batch(
             ("compatibility",),
-            9,
+            5,
             ("contracts/evm/src", "collegium/common/chain"),
             prerequisites=("tests/compatibility/hardhat/node_modules/.ready",),
         ),
@@ -182,7 +182,7 @@ SUITES: Mapping[str, Sequence[Batch]] = {
         ),
         Batch((f"{_LOCAL}/learning",), 6, ("tier_local/learning",)),
         Batch(
-            (_LOCAL,), 6, ("tier_local/cli", "tier_local/hospital", "tier_local/server", "tier_local/site")
+            (_LOCAL,), 4, ("tier_local/cli", "tier_local/hospital", "tier_local/server", "tier_local/site")
         ),
     ],
     "packaging": [
@@ -201,7 +201,7 @@ SUITES: Mapping[str, Sequence[Batch]] = {
         ),
     ],
     "release": [
-        Batch(("bench",), 13, ("contracts/aggregation", "contracts/adapter"), shares_fixtures=False),
+        Batch(("bench",), 11, ("contracts/aggregation", "contracts/adapter"), shares_fixtures=False),
         Batch(("soak",), 10, ("tier_global/daemon", "orchestrator/worker")),
     ],
 }
