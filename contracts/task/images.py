@@ -1,9 +1,7 @@
 """The meaning of an image's values, and the form in which a task reads images."""
 
-from typing import Annotated, Any, Literal
+from typing import Annotated, Literal
 
-import numpy as np
-from numpy.typing import NDArray
 from pydantic import Field, PositiveFloat
 
 from contracts.spec_model import SpecModel
@@ -32,11 +30,6 @@ class IntensityWindow(SpecModel):
     def low(self) -> float:
         """The highest value that is black."""
         return self.center - self.width / 2
-
-    def apply(self, values: NDArray[Any]) -> NDArray[np.uint8]:
-        """Return grey levels from 0 to 255, by DICOM's function `LINEAR_EXACT`."""
-        grey: NDArray[np.uint8] = (255 * ((values - self.low) / self.width).clip(0, 1)).round().astype("u1")
-        return grey
 
 
 class PixelScale(SpecModel):

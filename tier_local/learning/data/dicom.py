@@ -20,7 +20,7 @@ from pydicom.pixels.utils import pixel_array
 
 from contracts.task.images import IntensityWindow, Modality, PixelScale
 from tier_local.learning.data.image_files import MAX_FILE_BYTES
-from tier_local.learning.data.pixels import MAX_PIXELS, Pixels
+from tier_local.learning.data.pixels import MAX_PIXELS, Pixels, apply_window
 from tier_local.learning.data.records import InvalidRecordError
 
 _PLACEHOLDER_ID = re.compile(r"anon(ymous|ymi[sz]ed)?|unknown|none|removed", re.IGNORECASE)
@@ -164,4 +164,4 @@ def _read_window(dataset: Dataset) -> IntensityWindow | None:
 
 def _to_bytes(values: NDArray[Any], bits: int) -> NDArray[np.uint8]:
     white = (1 << bits) - 1
-    return IntensityWindow(center=white / 2, width=white).apply(values.astype(np.float32))
+    return apply_window(values.astype(np.float32), IntensityWindow(center=white / 2, width=white))

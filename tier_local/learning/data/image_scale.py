@@ -21,7 +21,7 @@ from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.dictionary import CellReader, Finding
 from tier_local.learning.data.disclosure import MIN_PATIENTS, find_shared_maximum
 from tier_local.learning.data.mapping import ColumnMapping
-from tier_local.learning.data.pixels import Pixels
+from tier_local.learning.data.pixels import Pixels, apply_window
 from tier_local.learning.data.records import InvalidRecordError, sample_evenly
 
 IMAGE_KINDS = ("image-classification", "script-images")
@@ -62,7 +62,7 @@ def apply_scale(column: str, pixels: Pixels, task: PixelScale) -> NDArray[np.uin
         raise InvalidRecordError(column, f"its pixels {explain_finding(finding, task)}")
     window = pixels.scale.window if task.window == "header" else task.window
     return (
-        window.apply(pixels.values)
+        apply_window(pixels.values, window)
         if pixels.needs_window and isinstance(window, IntensityWindow)
         else pixels.values
     )

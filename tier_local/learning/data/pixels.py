@@ -14,7 +14,7 @@ from PIL import Image, ImageOps
 from PIL.PngImagePlugin import PngInfo
 from pydantic import ValidationError
 
-from contracts.task.images import PixelScale
+from contracts.task.images import IntensityWindow, PixelScale
 from tier_local.learning.data.cells import parse_cell
 from tier_local.learning.data.records import InvalidRecordError
 
@@ -85,6 +85,12 @@ class Pixels:
             (info := PngInfo()).add_text(_PNG_KEY, note)
             image.save(file, "PNG", pnginfo=None if self.scale == PixelScale() else info)
         return base64.b64encode(file.getvalue()).decode()
+
+
+def apply_window(values: NDArray[Any], window: IntensityWindow) -> NDArray[np.uint8]:
+    """Return grey levels from 0 to 255, by DICOM's function `LINEAR_EXACT`."""
+    grey: NDArray[np.uint8] = (255 * ((values - window.low) / window.width).clip(0, 1)).round().astype("u1")
+    return grey
 
 
 def _to_array(image: Image.Image) -> NDArray[Any]:
