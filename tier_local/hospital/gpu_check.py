@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from collegium.common.cli.output import CommandError, CommandGroup, CommandResult, print_status
+from collegium.common.machine.errors import translate_errors
 from collegium.common.system.checks import Check, all_pass, check_sandbox, format_checks
 from collegium.common.system.files import atomic_write
 from contracts.sanitize import sanitize_line
-from tier_local.cli.common import CacheOption, translate_local_errors
 from tier_local.common.errors import InvalidInputError, explain_os_error
-from tier_local.common.files import DEFAULT_CACHE
+from tier_local.common.files import DEFAULT_CACHE, USER_CACHE
 
 if TYPE_CHECKING:
     from collegium.task_folder import BuiltTask
@@ -28,7 +28,7 @@ _MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 _PACKAGES = ("collegium", "torch", "transformers", "peft", "bitsandbytes")
 _TIMEOUT_S = 3600
 
-app = CommandGroup(translate_local_errors)
+app = CommandGroup(translate_errors)
 
 
 @app.result_command("gpu-check")
@@ -38,7 +38,9 @@ def gpu_check(
         str, typer.Option(help="A causal language model. The CPU trains it too, so keep it small.")
     ] = _MODEL,
     device: Annotated[str, typer.Option(help="cuda or cuda:N.")] = "cuda",
-    model_cache: CacheOption = DEFAULT_CACHE,
+    model_cache: Annotated[
+        Path, typer.Option(help="Folder of base models.", show_default=USER_CACHE)
+    ] = DEFAULT_CACHE,
 ) -> CommandResult:
     """Train and vote on a GPU in a site's sandbox, in each precision and with DP-SGD.
 
