@@ -2,7 +2,6 @@
 
 import json
 import re
-import shutil
 import tomllib
 from pathlib import Path
 from zipfile import ZipFile
@@ -14,7 +13,6 @@ from deploy.demo import random_llama
 from orchestrator.dashboard.assets import VENDOR_FILES
 from tests.deploy.containers.podman import Shell
 from tests.deploy.containers.site import PAGE
-from tests.support import simulated_cuda
 from tests.support.node_settings import write_hospital_settings
 from tests.support.paths import REPOSITORY
 from tests.support.task_specs import document
@@ -123,18 +121,15 @@ def test_a_hospitals_commands_work(dist: Path, tmp_path: Path) -> None:
 
 
 def test_gpu_check_needs_only_the_hospital_extra(dist: Path, tmp_path: Path) -> None:
-    # This also builds the device.
-    simulated_cuda.run(random_llama.write, tmp_path / "model")
-    (packages,) = (REPOSITORY / "var/release/hospital/lib").glob("*/site-packages")
-    device = Path(shutil.copy(simulated_cuda.PATH_FILE, packages))
-    try:
-        # CUDA cannot start in root's sandbox.
-        role_shell("hospital", tmp_path).run(
-            "CUDA_SIMULATED_GPUS=1 unshare --user --map-user=65534 --map-group=65534 "
-            "collegium gpu-check --model model --model-cache cache"
-        )
-    finally:
-        device.unlink()
+    random_llama.write(tmp_path / "model")
+    shell = role_shell("hospital", tmp_path)
+    # Builds the simulated device inside that environment, where its sandboxes can read it.
+    shell.run(f"PYTHONPATH={REPOSITORY}/tests/support python -c 'import simulated_cuda as s; s.enable()'")
+    # CUDA cannot start in root's sandbox.
+    shell.run(
+        "CUDA_SIMULATED_GPUS=1 unshare --user --map-user=65534 --map-group=65534 "
+        "collegium gpu-check --model model --model-cache cache"
+    )
     report = (tmp_path / "gpu-check.md").read_text()
     assert "| DP-SGD | ok |" in report
     assert "| nf4 | note |" in report
