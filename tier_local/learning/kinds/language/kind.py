@@ -352,7 +352,8 @@ class CausalLm(TaskKind[Example]):
         max_new_tokens: int | None = None,
         on_text: Callable[[str], None] | None = None,
     ) -> list[str]:
-        """Complete conversations greedily, after a canary's image. A classifier may leave its labels."""
+        """Complete conversations greedily. A classifier is not constrained to its labels."""
+        # Only the leakage audit calls this in a task with images, and its canaries have this one.
         image = self.encoder.synthetic_image
         prompts = [
             Example.from_prompt(self.encoder.encode_prompt(each, image), 0, image) for each in conversations
