@@ -77,6 +77,10 @@ def simulate(
     alpha: Annotated[
         float | None, typer.Option(help="Divide each label by Dirichlet(alpha).", rich_help_panel=_PARTITION)
     ] = None,
+    limit: Annotated[
+        int | None,
+        typer.Option(help="Use at most this many records, sampled by patient.", rich_help_panel=_PARTITION),
+    ] = None,
     term: Annotated[
         list[str] | None,
         typer.Option(metavar="NAME=VALUE", help="Change a term. Repeatable.", rich_help_panel=_RULES),
@@ -113,6 +117,7 @@ def simulate(
         hospitals=hospitals,
         skew=skew,
         alpha=alpha,
+        limit=limit,
         rounds=rounds,
         seed=seed,
         external=external or None,

@@ -38,6 +38,7 @@ class Partitioner:
         skew: The fraction of the patients that goes to the networks in order of label or stratum.
         alpha: Instead of `skew`, divide each label in shares drawn from Dir(alpha) (arXiv:2002.06440).
         seed: Seeds the random choices.
+        limit: Assign only a random sample of the patients, who together have at most this many records.
 
     Raises:
         InvalidInputError: A value is out of range.
@@ -48,6 +49,7 @@ class Partitioner:
     skew: float = 0.0
     alpha: float | None = None
     seed: int = 1
+    limit: int | None = None
 
     def __post_init__(self) -> None:
         for name, low, high in (
@@ -57,6 +59,8 @@ class Partitioner:
         ):
             if (value := getattr(self, name)) is not None and not low <= value <= high:
                 raise InvalidInputError(f"{name} must be from {low} to {high}, not {value}")
+        if self.limit is not None and self.limit < 1:
+            raise InvalidInputError(f"limit must be positive, not {self.limit}")
         if self.alpha is not None and (self.skew or not 0 < self.alpha < np.inf):
             raise InvalidInputError("alpha must be positive, and cannot be combined with skew")
 
@@ -67,7 +71,7 @@ class Partitioner:
         sites: Sequence[str] = (),
         networks: Sequence[str] = (),
     ) -> Partition:
-        """Assign every record to one hospital.
+        """Assign every record, up to the limit, to one hospital.
 
         Args:
             strata: Each record's label or stratum. A patient is placed by their first record.
@@ -80,7 +84,7 @@ class Partitioner:
         """
         if sites and self.hospitals:
             raise InvalidInputError("a column already names the hospitals: omit hospitals")
-        indices = range(len(strata))
+        indices = self._sample(len(strata), patients)
         if not (names := networks or sites):
             by_network = self._divide(self._shuffle(indices, patients), strata)
         elif self.networks or self.skew or self.alpha:
@@ -97,6 +101,17 @@ class Partitioner:
             name: {f"hospital-{at + 1}": sorted(chain(*own[at::count])) for at in range(count)}
             for name, own in by_network.items()
         }
+
+    def _sample(self, records: int, patients: Sequence[str]) -> Sequence[int]:
+        if self.limit is None:
+            return range(records)
+        kept: list[int] = []
+        for patient in self._shuffle(range(records), patients):
+            if len(kept) + len(patient) <= self.limit:
+                kept += patient
+        if not kept:
+            raise InvalidInputError(f"every patient has more records than the limit of {self.limit}")
+        return sorted(kept)
 
     def _shuffle(self, indices: Iterable[int], patients: Sequence[str]) -> list[_Patient]:
         groups = defaultdict(list)

@@ -53,6 +53,7 @@ def simulate(
     hospitals: int | None = None,
     skew: float = 0.0,
     alpha: float | None = None,
+    limit: int | None = None,
     rounds: int | None = None,
     seed: int | None = None,
     external: DataSource | None = None,
@@ -92,6 +93,7 @@ def simulate(
         skew: The fraction of the patients that goes to the networks by label instead of at random.
         alpha: Instead of `skew`, divide each label in shares drawn from a Dirichlet distribution. At 0.1 most
             of a label goes to one network; at 10 the shares are similar.
+        limit: For a quick trial, use only a random sample of the patients, with at most this many records.
         rounds: Replaces the task's number of rounds.
         seed: Replaces the task's seed, which also seeds the partition.
         external: The records of further hospitals that only validate. The same columns name them and their
@@ -119,7 +121,7 @@ def simulate(
         InnerRoundError: A hospital refused or failed.
     """
     task = _apply_overrides(task, rounds, seed, terms)
-    partitioner = Partitioner(networks, hospitals, skew, alpha, task.spec.training.seed)
+    partitioner = Partitioner(networks, hospitals, skew, alpha, task.spec.training.seed, limit)
     if validate and not (validate := task.spec.can_validate):
         print_status("the model will not be validated, because privacy.max_validations is 0")
     if external is not None and not validate:
@@ -257,11 +259,11 @@ def _place_records(
     mapping: TomlSource | None,
     folder: Path,
 ) -> DataFolders:
-    is_random = partitioner != Partitioner(seed=partitioner.seed)
+    is_random = partitioner != Partitioner(seed=partitioner.seed, limit=partitioner.limit)
     if isinstance(data, str | Path) and any(Path(data).glob(f"*/*/{TRAINING_FILE}")):
-        if is_random or site_column or network_column or mapping:
+        if is_random or partitioner.limit or site_column or network_column or mapping:
             raise InvalidInputError(
-                f"{data} is already partitioned: omit the options that partition or map data"
+                f"{data} is already partitioned: omit the options that partition, limit or map data"
             )
         return find_hospitals(Path(data))
     if not (site_column or is_random):

@@ -144,8 +144,8 @@ def demo(
     from deploy.consortium.deployed.report import DeploymentReport
     from deploy.consortium.partition import name_networks
     from deploy.consortium.poison import BREAKING_BACKEND, POISONING_BACKEND
-    from deploy.demo.custom_data import DEMO_MODEL, CustomData
-    from deploy.demo.run import DemoOptions, run_demo
+    from deploy.demo.run import DEMO_MODEL, DemoOptions, run_demo
+    from tier_local.learning.data.layout import parse_assignments
 
     chosen = PROFILES[profile].with_privacy() if private else PROFILES[profile]
     chosen.require_memory()
@@ -159,12 +159,11 @@ def demo(
         inner_backends[chosen.networks[-2]] = BREAKING_BACKEND
         seats = len(chosen.networks)
         chosen = chosen.with_terms(proposers=seats, voters=seats, notice_s=chosen.terms["appeal_s"])
-    own = (
-        None
-        if data is None
-        else CustomData(data, tuple(column or ()), model or DEMO_MODEL, one_row_per_person)
+    with translate_local_errors():
+        columns = parse_assignments(column or (), "--column")
+    options = DemoOptions(
+        model_cache.resolve(), seed, baselines, data, columns, model or DEMO_MODEL, one_row_per_person
     )
-    options = DemoOptions(model_cache.resolve(), seed, baselines, own)
     with (
         translate_local_errors(),
         new_run_folder(out) as layout,

@@ -1,7 +1,8 @@
 """One run of the demo: a deployed simulation on bundled data or the user's, and the export of its model."""
 
 import json
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
@@ -11,18 +12,24 @@ from deploy.consortium.deployed.consortium import LocalDeployment
 from deploy.consortium.layout import RunLayout
 from deploy.consortium.simulation import simulate
 from deploy.demo import icd10, random_llama, toy_data
-from deploy.demo.custom_data import CustomData
-from deploy.demo.profile import Profile
+from deploy.demo.profile import DEMO, DEMO_PARAMETERS, Profile
 from tier_local.learning.data.records import HELDOUT_FILE, TEST_FILE
 from tier_local.learning.models import model_cache
+from tier_local.learning.models.auto_class import load_config
+from tier_local.learning.models.model_size import count_parameters, recommend_learning_rate
 from tier_local.learning.run import Run
 from tier_local.learning.tasks.check import write_lines
-from tier_local.learning.tasks.drafting import add_probes
+from tier_local.learning.tasks.drafting import add_probes, draft
 from tier_local.learning.tasks.task import Task
 from tier_local.site.policy.resources import within_free_memory
 
 POLICY = {"share_error_messages": True, "share_egress_summary": True}
 """So that the dashboard can show what left each hospital, and why a job failed."""
+DEMO_MODEL = str(Task.load(DEMO.draft).spec.base_model.source)
+
+# With these, a user's file takes about as long as the bundled data.
+_BLOCKS, _STEPS, _TOKENS = 8, 10, 150_000
+_MIN_RECORDS, _MAX_RECORDS = 400, 3000
 _SKEW = 0.7
 
 
@@ -33,7 +40,10 @@ class DemoOptions:
     model_cache: Path
     seed: int = 1
     baselines: bool = False
-    custom_data: CustomData | None = None
+    data: Path | None = None
+    columns: Mapping[str, str] = field(default_factory=dict)
+    model: str = DEMO_MODEL
+    one_row_per_person: bool = False
 
 
 def run_demo(profile: Profile, options: DemoOptions, deployment: LocalDeployment) -> Run:
@@ -49,26 +59,61 @@ def run_demo(profile: Profile, options: DemoOptions, deployment: LocalDeployment
     train = partial(
         simulate, terms=profile.terms, baselines=options.baselines, learning_curve=True, deployed=deployment
     )
-    if options.custom_data is None:
+    if options.data is None:
         if not profile.is_private:
             deployment.console.print("The demo's data is public, so it adds no privacy noise; --private does")
         run = train(write_bundled_data(profile, options, layout), layout.data, policy=POLICY)
     else:
-        task, rows, policy = options.custom_data.draft(profile, options.model_cache)
+        task, limit = draft_trial(options.data, profile, options)
         run = train(
             task,
-            [rows],
+            options.data,
             networks=len(profile.networks),
             hospitals=profile.hospitals_per_network,
             skew=_SKEW,
+            limit=limit,
             seed=options.seed,
-            policy=POLICY | policy,
+            policy=POLICY | {"min_group_records": 1},
         )
     base_model = run.spec.base_model
     folder = None if base_model.source.kind == "hub" else model_cache.find(base_model, run.model_cache)
     with within_free_memory():
         run.export(layout.result, base=str(folder) if folder else None)
     return run
+
+
+def draft_trial(data: Path, profile: Profile, options: DemoOptions) -> tuple[Task, int]:
+    """Draft a short task for the user's file, and return it with the number of records that a laptop can use.
+
+    Raises:
+        InvalidInputError: The file or the model cannot be used.
+        CommandError: The model does not fit into memory.
+    """
+    task = draft(
+        data,
+        options.model,
+        columns=options.columns,
+        one_row_per_person=options.one_row_per_person,
+        private=False,
+        options={"too_long": "cut"},
+        model_cache=options.model_cache,
+    ).expand()
+    folder = task.load_kind().model_folder
+    assert folder is not None
+    profile.require_memory(parameters := count_parameters(folder))
+    blocks = range(load_config(folder).get_text_config().num_hidden_layers)
+    trial = task.update(
+        name="trial",
+        rounds=None,
+        data={"min_stratum_records": 1},
+        adapter={"layers_to_transform": list(blocks[-_BLOCKS:])},
+        # A draft's lower rate for free text would learn nothing in so few steps.
+        training={"steps": _STEPS, "epochs": 1.0, "learning_rate": recommend_learning_rate(folder)}
+        # All hospitals are on this machine, so short updates expose nothing.
+        | {"inner_rounds": 1, "min_inner_steps": 1, "schedule": None},
+    )
+    records = _TOKENS * DEMO_PARAMETERS // (parameters * task.settings["data"]["max_tokens"])
+    return trial, min(_MAX_RECORDS, max(_MIN_RECORDS, records))
 
 
 def write_bundled_data(profile: Profile, options: DemoOptions, layout: RunLayout) -> Task:

@@ -21,7 +21,7 @@ from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.base_model import parse_source
 from deploy.demo import random_llama
-from deploy.demo.custom_data import DEMO_MODEL
+from deploy.demo.run import DEMO_MODEL
 from tests.bench._rows import Row
 from tests.bench._size import TINY
 from tests.support.task_specs import changed, task_spec

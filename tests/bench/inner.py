@@ -28,7 +28,7 @@ from contracts.adapter.manifest import FloatArray, Manifest
 from contracts.digests import sha256_digest
 from contracts.task.base_model import parse_source
 from deploy.demo import icd10
-from deploy.demo.custom_data import DEMO_MODEL
+from deploy.demo.run import DEMO_MODEL
 from tests.bench import _adapters, _idle, _prepared_site
 from tests.bench._inner_monitors import MemoryWatch
 from tests.bench._rows import Row

@@ -8,8 +8,8 @@ import multiprocessing
 import os
 import signal
 import time
-from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
@@ -166,6 +166,15 @@ class Hub:
         """Kill the worker now."""
         self.worker.kill()
         self.worker.join()
+
+    @contextmanager
+    def suspended_worker(self) -> Iterator[None]:
+        """Keep the worker from running within the block."""
+        os.kill(self.worker.pid, signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            os.kill(self.worker.pid, signal.SIGCONT)
 
     def stop_worker(self) -> None:
         """Stop the worker gracefully. It may still reach its kill point at its last commit."""

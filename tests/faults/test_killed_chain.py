@@ -51,8 +51,10 @@ def test_pending_transactions_are_lost(snapshot: Snapshot) -> None:
         eventually(lambda: hub.act() or chain.waiting())
         state = chain.save(hub.folder)
         chain.kill()
-        chain.start(state)
-        assert not chain.waiting()
+        # Otherwise the worker might send a transaction before the pool is checked.
+        with hub.suspended_worker():
+            chain.start(state)
+            assert not chain.waiting()
         finish(snapshot, hub)
 
 

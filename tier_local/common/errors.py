@@ -80,10 +80,6 @@ class DictionaryError(InvalidInputError):
         return CommandError(str(self), code="contradicts_dictionary", exit_code=self.exit_code)
 
 
-class RecordsTooLongError(InvalidInputError):
-    """Many of a classifier's texts exceed `max_tokens`, and the user must choose what becomes of them."""
-
-
 class ModelNotFoundError(InvalidInputError):
     """A task's base model is not in the cache."""
 

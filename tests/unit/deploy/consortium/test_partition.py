@@ -61,3 +61,13 @@ def test_columns_name_hospitals_and_networks() -> None:
 def test_contradictions_and_empty_hospitals_are_refused(settings: dict[str, Any], sites: str) -> None:
     with pytest.raises(InvalidInputError):
         Partitioner(**settings).assign([0, 0], sites=list(sites))
+
+
+def test_a_limit_samples_whole_patients_from_all_of_the_data() -> None:
+    kept = list(chain(*partition(limit=100)))
+    assert len(kept) == 99
+    assert set(Counter(PATIENTS[index] for index in kept).values()) == {3}
+    assert max(kept) > 300
+    assert partition(limit=360) == partition()
+    with pytest.raises(InvalidInputError):
+        partition(limit=2)

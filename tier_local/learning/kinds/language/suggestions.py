@@ -20,7 +20,7 @@ from contracts.spec_model import SpecModel
 from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData, get_json_schema
 from contracts.task.defaults import DraftSettings, get_setting, merge_settings
 from contracts.task.images import MAX_IMAGE_SIZE, ImageSettings
-from tier_local.common.errors import InvalidInputError, RecordsTooLongError
+from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.cells import merge_spellings, normalize_label
 from tier_local.learning.data.disclosure import (
     MIN_PATIENTS,
@@ -178,8 +178,8 @@ def suggest_settings(request: DraftRequest) -> DraftSettings:
     """Return the keys of a draft that suit the model and the data.
 
     Raises:
-        InvalidInputError: There is no causal language model, or the files have no usable record.
-        RecordsTooLongError: Many of a classifier's texts do not fit, and the user has not chosen `too_long`.
+        InvalidInputError: There is no causal language model, or the files have no usable record. Or
+            many of a classifier's texts do not fit, and the user has not chosen `too_long`.
     """
     if (model := request.model_folder) is None or "kind" in request.settings["data"]:
         raise InvalidInputError(
@@ -334,7 +334,7 @@ def _fit_length(
         else "pass a higher --option max_tokens=N"
     )
     if too_long is None and are_many:
-        raise RecordsTooLongError(
+        raise InvalidInputError(
             f"{found}. To read them whole, {remedy}. Or pass --option too_long=cut to truncate them, or "
             "--option too_long=skip to leave them out"
         )

@@ -19,7 +19,7 @@ from contracts.task.spec import TaskSpec
 from deploy.demo import random_llama
 from tests.support.chat_tokenizer import COMPLETION_DEPENDENT_PREFIX, make_tokenizer
 from tests.support.kind_data import make_table
-from tier_local.common.errors import InvalidInputError, RecordsTooLongError
+from tier_local.common.errors import InvalidInputError
 from tier_local.learning.kinds.language.sizing import StepCost, estimate_step_cost
 from tier_local.learning.models.auto_class import resolve_auto_class
 from tier_local.learning.models.model_size import count_parameters, recommend_learning_rate, select_preset
@@ -137,7 +137,7 @@ def test_texts_longer_than_the_context_are_truncated_only_on_request(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     rows = [{"text": f"{number} " * 600, "label": "ab"[number % 2]} for number in range(20)]
-    with pytest.raises(RecordsTooLongError, match="too_long=cut"):
+    with pytest.raises(InvalidInputError, match="too_long=cut"):
         make_draft(tmp_path, rows)
     data = make_draft(tmp_path, rows, too_long="cut").data
     assert (data.kind, data.too_long, data.max_tokens) == ("choices", "cut", 512)
@@ -152,7 +152,7 @@ def test_a_classifier_makes_room_for_long_texts_without_showing_their_length(tmp
         return data.max_tokens
 
     assert draft(600) == draft(1000) > 1100
-    with pytest.raises(RecordsTooLongError, match="max_tokens"):
+    with pytest.raises(InvalidInputError, match="max_tokens"):
         draft(5000)
     assert draft(5000, max_tokens=6000) == 6000
 
