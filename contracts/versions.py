@@ -1,4 +1,4 @@
-"""The versions of Collegium's formats, and of the parties that exchange them (ADR 0129).
+"""The versions of Collegium's formats, and of the parties that exchange them.
 
 Raise a format's version with every change to it; see `docs/contributing/common-changes.md`.
 """

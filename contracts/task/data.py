@@ -59,7 +59,7 @@ class _Data(SpecModel):
 
     Attributes:
         stratum_weights: The mix of labels or strata for which the shared model is trained: ``equal``, that of
-            the sites' ``examples``, or each label's share. See ADR 0103.
+            the sites' ``examples``, or each label's share.
         min_stratum_records: A loss that weighs strata equally ignores one with fewer records.
         max_vote_examples: Held-out examples that a site evaluates in a vote; None means all of them.
         test_share: The share of a hospital's patients that registration sets aside for testing.

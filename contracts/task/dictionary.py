@@ -1,4 +1,4 @@
-"""A task's data dictionary and subgroups (ADR 0120).
+"""A task's data dictionary and subgroups.
 
 The keys are those of Frictionless Table Schema where it has one: https://datapackage.org/standard/table-schema/
 """

@@ -42,7 +42,7 @@ class DifferentialPrivacy(SpecModel):
         max_validations: The validation jobs that a hospital takes part in.
         label_noise_multiplier: The noise of the counts behind a hospital's label offsets, which it draws once
             per task. Required if the task states a mix of labels.
-        calibrated: Keep a classifier's probabilities right (ADR 0108). Without a base model or with a frozen
+        calibrated: Keep a classifier's probabilities right. Without a base model or with a frozen
             A, it starts at the task's mix of labels. A patient's gradient gets the clip norm times the error
             of their prediction. Plain clipping shortens the gradients of rare labels most. This does not
             affect ε. A survival model's error is its martingale residual.

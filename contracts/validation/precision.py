@@ -1,7 +1,7 @@
 """The expected precision of a validation, from a task's spec and its sizes alone.
 
 A draft, a simulation and a hospital's review show it before any budget is spent. It also decides which noisy
-metrics a result has: choosing by their values would publish only the luckiest noise. See ADR 0119.
+metrics a result has: choosing by their values would publish only the luckiest noise.
 """
 
 import math

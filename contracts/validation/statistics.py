@@ -1,7 +1,7 @@
 """Additive validation statistics, in one form for sites, networks and the hub.
 
 With differential privacy, values carry noise and may be negative: clipping them at 0 would inflate rare
-events. See ADR 0119.
+events.
 """
 
 import math

@@ -1,4 +1,4 @@
-"""Finds forged rounds by comparing the hub's aggregates with the models on chain (ADR 0101).
+"""Finds forged rounds by comparing the hub's aggregates with the models on chain.
 
 No verdict is stored, so it follows reorganisations, rebuilds and voided rounds.
 """

@@ -1,4 +1,4 @@
-"""Ends a phase early if it waits only for networks that cannot work, and enough others remain (ADR 0130)."""
+"""Ends a phase early if it waits only for networks that cannot work, and enough others remain."""
 
 import logging
 from collections.abc import Callable, Iterator, Mapping

@@ -1,7 +1,7 @@
 """The node's interface to its inner tier: the hospitals that train and evaluate.
 
 ``Node`` uses an ``InnerProcess``, which calls an ``InnerBackend`` in a worker process.
-The backend is loaded by name, because the tiers do not import each other (ADR 0082).
+The backend is loaded by name, because the tiers do not import each other.
 """
 
 import time

@@ -1,4 +1,4 @@
-"""Verifies that a model on chain descends from true aggregates only (ADR 0101).
+"""Verifies that a model on chain descends from true aggregates only.
 
 The contracts finalize any digest that enough voters attest. So a node uses a model only after it has computed
 that model, and each of its ancestors, itself. Attesting does this anyway; other rounds are recomputed here.

@@ -99,7 +99,7 @@ def has_bfloat16(device: "torch.device") -> bool:
 
 
 def configure_determinism(device: "torch.device") -> None:
-    """Make this process prefer deterministic kernels on a CPU, and the fastest ones on a GPU (ADR 0114)."""
+    """Make this process prefer deterministic kernels on a CPU, and the fastest ones on a GPU."""
     import torch
 
     torch.set_deterministic_debug_mode("warn" if device.type == "cpu" else "default")

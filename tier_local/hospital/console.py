@@ -1,4 +1,4 @@
-"""The routes of a hospital's console: static files whose script calls the REST API (ADR 0123)."""
+"""The routes of a hospital's console: static files whose script calls the REST API."""
 
 from pathlib import Path
 

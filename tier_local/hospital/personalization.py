@@ -1,6 +1,6 @@
 """The end of a task at a hospital: fine-tune the shared model, and compare it with training alone.
 
-The code that serves a network's requests is in a lower layer, and cannot import this. See ADR 0105.
+The code that serves a network's requests is in a lower layer, and cannot import this.
 """
 
 import math

@@ -12,7 +12,7 @@ continues from the latest earlier one, if that is from exactly the same examples
 and the one with which its round began, so that a repeated round gives the same result.
 
 Checkpoints hold no records, but may hold updates without noise. Failing to store one is logged, and never
-fails the work. See ADR 0084.
+fails the work.
 """
 
 import json

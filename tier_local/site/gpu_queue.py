@@ -1,4 +1,4 @@
-"""The queue for a site's GPUs, which hold one task's model at a time. See ADR 0115.
+"""The queue for a site's GPUs, which hold one task's model at a time.
 
 Its two file locks are in the site's state folder, and the kernel releases them however a process dies.
 """

@@ -6,7 +6,7 @@
 
 A permit is for one request. It opens the records at most once, and releases one result, of the one type that
 the request and its task call for. Whatever else is asked of it is refused. The hospital's own staff need a
-permit too, for `LocalWork` or an `Inventory`. Theirs have no way to release a result. See ADR 0094.
+permit too, for `LocalWork` or an `Inventory`. Theirs have no way to release a result.
 """
 
 import time

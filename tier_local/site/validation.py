@@ -1,7 +1,7 @@
 """A site's part of a validation: a model's results on its test patients, in a form that adds up.
 
 Whether a record counts never depends on its outcome. Suppressing the cells with few events would drop the
-very patients whom a model of a rare event is about. See ADR 0119.
+very patients whom a model of a rare event is about.
 """
 
 import math

@@ -1,7 +1,7 @@
 """Checks of a task's initial adapter: the site recomputes it, unless its hospital has accepted it.
 
 Whoever chooses the weights that a site trains can make its update a copy of single records. A later round's
-parent is beyond a site's checks, and only noise limits what it extracts. See ADR 0107.
+parent is beyond a site's checks, and only noise limits what it extracts.
 """
 
 from functools import partial

@@ -1,4 +1,4 @@
-"""Issuing, authentication, expiry and cascading revocation (ADR 0070) of stored credentials.
+"""Issuing, authentication, expiry and cascading revocation of stored credentials.
 
 Every credential has a column ``issuers``: all that it was derived from, directly or not, as labels such as
 ``token:5``. Revoking a credential deletes every row that lists it or a token that is deleted with it. Expiry

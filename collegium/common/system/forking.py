@@ -1,4 +1,4 @@
-"""Starting Python subprocesses by forking a server that has already imported their libraries (ADR 0118).
+"""Starting Python subprocesses by forking a server that has already imported their libraries.
 
 A fork starts in milliseconds, and shares the libraries' memory with its siblings. This is for a whole
 consortium on one machine. An installation has no fork server, and there `popen` is `subprocess.Popen`.

@@ -1,4 +1,4 @@
-"""Privilege separation for commands that root runs (``docs/explanation/sandboxing.md``, ADR 0037).
+"""Privilege separation for commands that root runs (``docs/explanation/sandboxing.md``).
 
 A user *controls* a path if they own, or can write to, the file, a folder above it or a link on the way.
 Root never uses such a path with its own privileges. It either becomes that user (``become_owner``,

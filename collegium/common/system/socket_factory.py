@@ -1,4 +1,4 @@
-"""Creates the TCP sockets of a sandbox that has only a loopback network (ADR 0113).
+"""Creates the TCP sockets of a sandbox that has only a loopback network.
 
 seccomp passes each of the sandbox's ``socket`` calls to this process (seccomp_unotify(2)). It returns a
 socket that is bound to the loopback interface, which only CAP_NET_RAW can undo. Unlike a network namespace,

@@ -1,1 +1,1 @@
-"""The chain that a hub runs itself if it has no external one (ADR 0122)."""
+"""The chain that a hub runs itself if it has no external one."""

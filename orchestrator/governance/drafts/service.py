@@ -1,4 +1,4 @@
-"""Manages task templates and turns drafts into governance actions (ADR 0065), without loading a model."""
+"""Manages task templates and turns drafts into governance actions, without loading a model."""
 
 import logging
 from dataclasses import dataclass

@@ -1,6 +1,6 @@
 """The order in which a node handles messages: in sequence within a Flower run, and runs concurrently.
 
-A run coordinates one round of one task, so one task's long job delays no other task (ADR 0127). The
+A run coordinates one round of one task, so one task's long job delays no other task. The
 patched main loop in ``supernode`` fills these queues.
 
 Tests: ``tests/unit/tier_global/flower/patches/test_run_queues.py``.

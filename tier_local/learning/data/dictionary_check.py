@@ -1,4 +1,4 @@
-"""The comparison of a site's data with a task's data dictionary (ADR 0120).
+"""The comparison of a site's data with a task's data dictionary.
 
 A few invalid cells are typing errors, which get a warning. Many are a contradiction, which refuses the data.
 Messages quote the task, and never a cell, except for a well-known missing code.

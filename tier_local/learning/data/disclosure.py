@@ -1,4 +1,4 @@
-"""The rule for everything that a draft copies from its data, which every network can read (ADR 0109).
+"""The rule for everything that a draft copies from its data, which every network can read.
 
 A text must be shared by `MIN_PATIENTS` patients. A number must rest on as many, none of whom dominates it.
 This is statistical disclosure control (a threshold rule and top-coding), not differential privacy.

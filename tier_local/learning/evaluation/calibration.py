@@ -1,6 +1,6 @@
 """Calibration of a classifier's logits for a population: a scale, and an offset for each label.
 
-A hospital's label offsets and its recalibration both have this form. See ADR 0121.
+A hospital's label offsets and its recalibration both have this form.
 """
 
 from collections.abc import Sequence

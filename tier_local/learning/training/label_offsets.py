@@ -1,4 +1,4 @@
-"""Logit adjustment (arXiv:2007.07314), so that a site does not erase the labels that it lacks. See ADR 0103.
+"""Logit adjustment (arXiv:2007.07314), so that a site does not erase the labels that it lacks.
 
 The shared model predicts for the task's public mix of labels. A site adds offsets to the logits, which turn
 that mix into its own. The weights then need not learn the difference.

@@ -1,4 +1,4 @@
-"""Training without federation: a hospital's own models, and the baselines of a simulation. See ADR 0105.
+"""Training without federation: a hospital's own models, and the baselines of a simulation.
 
 It pays none of federation's costs: one optimizer runs from start to end, without compression or noise.
 

@@ -1,4 +1,4 @@
-"""The size of a site's micro-batches, which shrinks when memory runs out. See ADR 0115."""
+"""The size of a site's micro-batches, which shrinks when memory runs out."""
 
 import gc
 from collections.abc import Callable, Iterator, Sequence

@@ -3,7 +3,7 @@
 A site must write both, so a compromised one can replace them with older copies. A mark is therefore an empty
 folder, whose name says how long a sequence has been and what its digest was then. The site's sandbox may
 create folders in the state folder, but neither remove nor rename one. It can add marks, but false ones only
-stop the site. Other processes remove the marks that a newer one covers. See ADR 0110.
+stop the site. Other processes remove the marks that a newer one covers.
 """
 
 import os

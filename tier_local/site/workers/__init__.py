@@ -2,5 +2,5 @@
 
 The site's process keeps the policy, the records and the egress log. Its `remote_learner` forwards calls to a
 `group` of workers. The `launcher` starts one `agent` per machine, which starts that machine's `rank`
-processes in a sandbox. These connect back to the site over `tier_local.common.wire`. See ADR 0083.
+processes in a sandbox. These connect back to the site over `tier_local.common.wire`.
 """

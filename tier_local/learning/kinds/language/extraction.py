@@ -125,7 +125,7 @@ def average_scores(scores: Sequence[Mapping[str, float]], names: Iterable[str]) 
 def propose_schema(values: Sequence[tuple[Any, Hashable]], depth: int = 0) -> dict[str, Any]:
     """Return a JSON Schema for values, each with its patient. It copies keys and types, but no value.
 
-    A key, a type and a key's absence each count only if enough patients share it (ADR 0109).
+    A key, a type and a key's absence each count only if enough patients share it.
     """
     types = Tally((_TYPES.get(type(value), "null"), patient) for value, patient in values).find_shared()
     schema: dict[str, Any] = {"type": min(types) if len(types) == 1 else sorted(types)} if types else {}
