@@ -68,12 +68,15 @@ class BuiltTask:
         hub.upload_bytes(self.spec.digest, self.spec.canonical_bytes())
         hub.upload(self.spec.initial_adapter_digest, self.adapter_file)
 
-    def submit(self, hub: Client, name: str | None = None) -> GovernanceActionResponse:
+    def submit(self, hub: Client) -> GovernanceActionResponse:
         """Upload the task, and return the governance action that creates it once the council has signed.
 
         Args:
             hub: A client with an admin's token.
-            name: The name that the hub displays. Default: the spec's.
+
+        Raises:
+            ProtocolError: The task lacks a name or a purpose.
         """
+        self.spec.require_name_and_purpose()
         self.upload(hub)
-        return hub.create_task(name=name or self.spec.name, terms=self.terms)
+        return hub.create_task(name=self.spec.name, terms=self.terms)

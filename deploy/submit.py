@@ -29,6 +29,12 @@ app = CommandGroup(translate_local_errors)
 @app.result_command("submit")
 def submit(
     task: Annotated[Path, typer.Argument(help="A draft, such as task.toml, or a folder that --out wrote.")],
+    name: Annotated[
+        str | None, typer.Option(help="Replace the draft's name: lowercase letters, digits and hyphens.")
+    ] = None,
+    purpose: Annotated[
+        str | None, typer.Option(help="Replace its purpose: one sentence on what the model is for.")
+    ] = None,
     out: Annotated[
         Path | None, typer.Option(help="Keep task.json, the terms and the initial adapter in this folder.")
     ] = None,
@@ -43,26 +49,36 @@ def submit(
         list[str] | None, typer.Option(metavar="NAME=VALUE", help="Replace an on-chain term. Repeatable.")
     ] = None,
     terms: Annotated[Path | None, typer.Option(help="A JSON file with terms to replace.")] = None,
-    name: Annotated[str | None, typer.Option(help="Display name. Default: the task's name.")] = None,
     model_cache: CacheOption = DEFAULT_CACHE,
     url: UrlOption = None,
     token_file: TokenFileOption = None,
     _config: HubConfigOption = None,
     wait_s: WaitSecondsOption = None,
 ) -> CommandResult:
-    """Build a task, upload it, and ask the council to create it. Needs an admin token."""
+    """Build a task, upload it, and ask the council to create it. Needs an admin token.
+
+    The task needs a name and a purpose, unless you pass --dry-run or --template.
+    """
     from contracts.protocol.terms import parse_term_assignments
     from contracts.task.draft import WAIVER_NOTICE
 
-    if template and (term or terms or name):
-        raise bad_input("a template has no terms or display name; set them in the dashboard", "bad_usage")
+    if template and (term or terms):
+        raise bad_input("a template has no terms; set them in the dashboard", "bad_usage")
     hub = None if dry_run else open_hub(url, token_file, _config)
     changes = (read_json_object(terms) if terms else {}) | parse_term_assignments(term or ())
     changes |= {"rounds": rounds} if rounds else {}
-    if (out or rounds) and task.is_dir():
-        raise bad_input(f"{task} is already built; --out and --rounds need its draft", "bad_usage")
+    if (out or rounds or name or purpose) and task.is_dir():
+        message = f"{task} is already built; --name, --purpose, --out and --rounds need its draft"
+        raise bad_input(message, "bad_usage")
     with TemporaryDirectory() as scratch:
-        built, cost = _read_or_build(task, model_cache, out or Path(scratch), changes)
+        if task.is_file():
+            draft = _load_draft(task, model_cache, name=name, purpose=purpose, terms=changes)
+            if not (dry_run or template):
+                # Building can take minutes.
+                draft.spec.require_name_and_purpose()
+            built, cost = _build(draft, out or Path(scratch))
+        else:
+            built, cost = _read_built(task, changes), {}
         if not built.spec.has_noisy_updates:
             print_status(f"warning: {WAIVER_NOTICE}")
         tolerated, fault_tolerance = built.spec.assess_fault_tolerance(built.terms)
@@ -72,7 +88,7 @@ def submit(
             return CommandResult(stored.model_dump(mode="json"), f"added the template {built.spec.digest}")
         if hub is not None:
             print_status(fault_tolerance)
-            return action_result(hub, built.submit(hub, name), wait_s)
+            return action_result(hub, built.submit(hub), wait_s)
     lines = [f"wrote the task to {out}" if out else "the task is valid", f"digest {built.spec.digest}"]
     if cost:
         gb = {name.removesuffix("_bytes"): f"{value / 1e9:.1f} GB" for name, value in cost.items()}
@@ -92,31 +108,31 @@ def submit(
     return CommandResult(result, "\n".join(lines))
 
 
-def _read_or_build(
-    path: Path, model_cache: Path, out: Path, terms: Mapping[str, object]
-) -> tuple["BuiltTask", Mapping[str, float]]:
-    """Read a built folder, or build a draft into `out` and also estimate its cost."""
+def _read_built(folder: Path, terms: Mapping[str, object]) -> "BuiltTask":
     from collegium.task_folder import BuiltTask
 
-    if not path.is_file():
-        try:
-            return BuiltTask.read(path, **terms), {}
-        except OSError as error:
-            file = error.filename if path.is_dir() and error.filename else path
-            raise bad_input(f"{file}: {error.strerror}", "bad_file") from error
+    try:
+        return BuiltTask.read(folder, **terms)
+    except OSError as error:
+        file = error.filename if folder.is_dir() and error.filename else folder
+        raise bad_input(f"{file}: {error.strerror}", "bad_file") from error
+
+
+def _load_draft(file: Path, model_cache: Path, **changes: object) -> "Task":
+    """Load a draft, and apply the changes that are not None."""
     if find_spec("peft") is None:
         raise bad_input("building a task needs PEFT: pip install 'collegium[hospital]'", "bad_usage")
     from tier_local.learning.tasks.task import Task
 
-    task = Task.load(path, model_cache).update(terms=terms)
-    built = _build(task, out)
-    return built, task.load_kind().estimate_cost(built.spec)
+    given = {key: value for key, value in changes.items() if value is not None}
+    return Task.load(file, model_cache).update(**given)
 
 
-def _build(task: "Task", out: Path) -> "BuiltTask":
-    """Build a task such that too large a model gives an error, instead of invoking the OOM killer."""
+def _build(task: "Task", out: Path) -> tuple["BuiltTask", Mapping[str, float]]:
+    """Build a task and estimate its cost. Too large a model gives an error instead of an OOM kill."""
     from tier_local.site.policy.resources import within_free_memory
 
     task.load_kind()
     with within_free_memory():
-        return task.build(out)
+        built = task.build(out)
+    return built, task.load_kind().estimate_cost(built.spec)

@@ -44,7 +44,7 @@ class TemplateTaskRequest(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid")
 
     name: str
-    purpose: str | None = None
+    purpose: str
     task_template: Digest
     start_from: Digest | None = None
     terms: dict[str, StrictInteger | Annotated[float, Field(strict=True, allow_inf_nan=False)] | str] = {}

@@ -27,7 +27,7 @@ from contracts.task.defaults import (
 )
 from contracts.task.privacy import MAX_NOISE, DifferentialPrivacy
 from contracts.task.probes import NO_SCORES_NOTICE
-from contracts.task.spec import TaskSpec
+from contracts.task.spec import PLACEHOLDER_PURPOSE, TaskSpec
 from contracts.versions import TASK_SPEC
 
 COMPUTED_KEYS = ("base_model.digest", "manifest", "initial_adapter_digest")
@@ -51,10 +51,10 @@ _OPTIONAL_KEYS = ("training.epochs", "training.micro_batch_size", "data.max_vote
 _PLACEHOLDER_TENSORS = [{"name": f"stand-in.lora_{x}.weight", "dtype": "F32", "shape": [1, 1]} for x in "AB"]
 
 _SHOWN_KEYS = ("adapter.rank", "training.epochs", "training.batch_size")
-_HEADER = """\
+_HEADER = f"""\
 # A Collegium task. Edit it as needed; the task spec reference lists all other keys.
 # Every network will read these settings, including the labels and scales that come from your data.
-# Hospitals see `purpose = "One sentence."` before they approve, if you add it."""
+# Before you submit it, choose a name and add `purpose = "{PLACEHOLDER_PURPOSE}"`. Hospitals read both."""
 _COMMENTS = {
     "name": 'lowercase letters, digits and "-"',
     "hospital_size": "records at a typical hospital (patients, if ε protects them); sets the defaults",

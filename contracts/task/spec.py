@@ -40,6 +40,18 @@ from contracts.task.training import BUILTIN_TRAINER, Training
 from contracts.versions import SCHEMA_KEY, TASK_SPEC, FormatError
 
 MAX_SPEC_BYTES = 1 << 20
+PLACEHOLDER_NAME, PLACEHOLDER_PURPOSE = "my-task", "One sentence."
+"""What a new draft says until its author describes the task."""
+
+
+class UndescribedTaskError(InvalidTaskSpecError):
+    """A new task lacks a name or a purpose. The message starts with that field's name."""
+
+    code = "undescribed_task"
+
+    def __init__(self, field: str, remedy: str) -> None:
+        self.field = field
+        super().__init__(f"{field}: {remedy}; hospitals read it before they decide")
 
 
 class NoOuterOptimiser(SpecModel):
@@ -68,7 +80,7 @@ class TaskSpec(SpecModel):
     schema_version: Literal["collegium.task/2", "collegium.task/3"] = Field(alias="schema")
     name: Annotated[str, Field(pattern=r"^[a-z0-9][a-z0-9\-]{0,63}$")]
     purpose: Annotated[str, Field(min_length=1, max_length=300, pattern=r"^[^\x00-\x1f\x7f]*$")] | None = None
-    """A one-line description of what the model is for."""
+    """A one-line description of what the model is for. A hub creates no task without it."""
     plugin: Digest | None = None
     """The SHA-256 of the wheel that provides the task's kind or trainer. Each hospital must approve it."""
     base_model: BaseModelSpec
@@ -279,6 +291,23 @@ class TaskSpec(SpecModel):
             own["rounds"] = min(*limits, MAX_ROUNDS)
         own["min_seats"] = max(MIN_SEATS, self.aggregation.min_contributions)
         return DEFAULT_TERMS | own | {"spec_digest": self.digest}
+
+    @property
+    def has_name(self) -> bool:
+        """Whether the author has replaced the draft's placeholder name."""
+        return self.name != PLACEHOLDER_NAME
+
+    @property
+    def has_purpose(self) -> bool:
+        """Whether the author has stated a purpose."""
+        return (self.purpose or "").strip() not in ("", PLACEHOLDER_PURPOSE)
+
+    def require_name_and_purpose(self) -> None:
+        """Raise `UndescribedTaskError` unless the task has both, as a new one must. Any spec still parses."""
+        if not self.has_name:
+            raise UndescribedTaskError("name", f"replace the placeholder {self.name} with the task's name")
+        if not self.has_purpose:
+            raise UndescribedTaskError("purpose", "say in one sentence what the model is for")
 
     def assess_fault_tolerance(self, terms: Terms) -> tuple[int, str]:
         """Return how many dishonest networks the task's smallest round survives, and a sentence on that."""

@@ -130,6 +130,8 @@ def simulate(
         )
     if threads is not None and not 1 <= threads <= _MAX_THREADS:
         raise InvalidInputError(f"threads must be from 1 to {_MAX_THREADS}, not {threads}")
+    if deployed:
+        task = _describe_for_hub(task)
     layout = RunLayout(_create_folder(out)) if isinstance(deployed, bool) else deployed.layout
     owns_folder, preloading = isinstance(deployed, bool), ExitStack()
     with ExitStack() as on_error:
@@ -363,6 +365,13 @@ def _require_daily_limits(consortium: Consortium) -> None:
                     f"may need {daily.needed:,}, so a real consortium would take up to {daily.days} days. "
                     "Simulate fewer rounds, or lift the limit, as with --policy max_replies_per_day=null"
                 )
+
+
+def _describe_for_hub(task: Task) -> Task:
+    """Give a task the name and the purpose that a hub requires, unless it has them."""
+    name = {} if task.spec.has_name else {"name": "simulation"}
+    purpose = {} if task.spec.has_purpose else {"purpose": "Tries the task out on simulated hospitals."}
+    return task.update(**name, **purpose) if name or purpose else task
 
 
 @contextmanager

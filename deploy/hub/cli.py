@@ -77,10 +77,11 @@ def init(
         Path | None, _contract_option("Deployment file of existing contracts, instead of --member.")
     ] = None,
     member: Annotated[
-        list[str] | None, _contract_option("Address of a council member, for new contracts. Repeatable.")
+        list[str] | None,
+        _contract_option("A council member's address, from a browser wallet or `council key`. Repeatable."),
     ] = None,
     threshold: Annotated[
-        int | None, _contract_option("Signatures needed for a governance action.", 1)
+        int | None, _contract_option("Signatures needed for a governance action. Omit it for one member.", 1)
     ] = None,
     helper: Annotated[
         str | None,
@@ -112,6 +113,8 @@ def init(
     from deploy.hub.chain import DeploymentPlan
     from deploy.hub.init import initialise, start_units, validate_plan
 
+    if member and len(member) == 1:
+        threshold = threshold or 1
     if bool(member) != bool(threshold) or (member and deployment):
         raise bad_input("give either --member and --threshold, or --deployment", "bad_council")
     if randomness and not member:

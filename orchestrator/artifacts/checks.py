@@ -12,13 +12,14 @@ from orchestrator.artifacts.ports import ArtifactStore
 
 
 def check_stored_task(artifacts: ArtifactStore, terms: Terms) -> None:
-    """Check that a task's spec and initial adapter are stored, valid, and fit its on-chain parameters.
+    """Check that a new task's spec and initial adapter are stored, valid, and fit its on-chain parameters.
 
     Raises:
         UnprocessableError: An artifact is missing, or the terms contradict the spec.
-        ProtocolError: The spec or the initial adapter is invalid.
+        ProtocolError: The spec or the initial adapter is invalid, or the task lacks a name or a purpose.
     """
     spec = load_spec(artifacts, terms.spec_digest)
+    spec.require_name_and_purpose()
     if spec.initial_adapter_digest != terms.initial_adapter_digest:
         raise UnprocessableError(
             f"the spec's initial adapter is {spec.initial_adapter_digest}, "
@@ -48,12 +49,14 @@ def check_named_files(artifacts: ArtifactStore, spec: TaskSpec) -> None:
         InvalidPluginError: The plugin is invalid, or lacks the task's kind or trainer.
     """
     if probes := spec.probes:
-        with expect_stored(f"the task's probe records {probes.digest}", "run `collegium submit`"):
+        with expect_stored(f"the file of probe records {probes.digest}"):
             if artifacts.size_bytes(probes.digest) != probes.size_bytes:
                 raise UnprocessableError("the probe records do not have the spec's size", code="wrong_size")
     if spec.plugin is None:
         return
-    with expect_stored(f"the task's plugin {spec.plugin}", "run `collegium plugin publish`"):
+    with expect_stored(
+        f"the task's plugin {spec.plugin}", "upload its wheel, as with `collegium plugin publish`,"
+    ):
         data = artifacts.read(spec.plugin, MAX_PLUGIN_BYTES)
     PluginWheel.parse(data).require(spec.data.kind, spec.training.trainer)
 

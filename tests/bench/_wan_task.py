@@ -43,6 +43,8 @@ class WanTask:
             model_cache=folder / "models",
             warn=lambda _: None,
         ).update(
+            name="wan",
+            purpose="Measures rounds over slow links.",
             # One schedule must suit both, although they take different numbers of rounds.
             training={
                 "epochs": 1.0,

@@ -182,7 +182,8 @@ def _store_task(hub: Consortium, folder: Path) -> TaskSpec:
     )
     random = np.random.default_rng(1)
     tensors = ((name, random.random(shape, np.float32) / math.sqrt(4096)) for name, shape in shapes.items())
-    return task_spec(manifest, initial_adapter_digest=upload_adapter(hub, folder, manifest, tensors))
+    digest = upload_adapter(hub, folder, manifest, tensors)
+    return task_spec(manifest, purpose="Measures the hub.", initial_adapter_digest=digest)
 
 
 @contextmanager

@@ -58,7 +58,8 @@ def derive_key(name: str) -> str:
 
 def build_spec(name: str = "scripted", **changes: object) -> TaskSpec:
     """Return a valid task spec that starts from `INITIAL_ADAPTER`, with some of its fields changed."""
-    return task_spec(MANIFEST, name=name, initial_adapter_digest=sha256_digest(INITIAL_ADAPTER), **changes)
+    own = {"purpose": "Tests the protocol.", "initial_adapter_digest": sha256_digest(INITIAL_ADAPTER)}
+    return task_spec(MANIFEST, name=name, **own | changes)
 
 
 def build_adapter(*seed: int) -> bytes:

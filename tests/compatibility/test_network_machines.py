@@ -257,6 +257,7 @@ def test_invite_to_round_works_after_moving_the_folders(
     (tmp_path / "token").write_text(consortium.hub.tokens["admin"] + "\n", "utf-16", newline="\r\n")
     action = terminal.data(
         *("submit", tmp_path / "draft.json", "--model-cache", tmp_path / "models"),
+        *("--purpose", "Prüft Befunde."),
         *("--out", tmp_path / "task", "--token-file", tmp_path / "token"),
         *("--url", f"http://127.0.0.1:{consortium.rig.api_port}"),
     )

@@ -300,8 +300,8 @@ def test_restored_and_upgraded_machines_run_another_task(deployed: Consortium, t
         run_together(partial(restore, deployed), partial(upgrade, deployed))
 
         author, create = machines["author"], commands_in(NETWORK_PAGE["task"])[-1]
-        author.run("sed -i s/my-task/second-task/ ~/task.toml; rm -r ~/task")
-        deployed.sign(find_action(author.run(shorten(create))))
+        author.run("rm -r ~/task")
+        deployed.sign(find_action(author.run(shorten(create.replace("--name notes", "--name second-task")))))
         at_both(partial(approve_at_hospital, deployed))
         run_task(deployed, 2)
 

@@ -103,7 +103,7 @@ def test_life_cycle(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     rows, layout = make_table(1200), RunLayout(tmp_path / "consortium")
     task = collegium.draft(
         rows, kind="tabular-classification", rounds=2, private=False, model_cache=tmp_path / "models"
-    )
+    ).update(name="first", purpose="Tests a task's life cycle.")
     consortium = create_installed_consortium(task, task.build(layout.task), rows, PARTITION, layout)
     template, digest = task.update(name="counts").build(tmp_path / "template"), consortium.task.spec.digest
     monkeypatch.setattr(DeployedConsortium, "approve_task", lambda *_: None)
@@ -151,7 +151,9 @@ def play_further_task(parties: Parties, folder: Path) -> int:
     sample, draft = write_rows(folder / "sample.jsonl", make_table(600, seed=9)), str(folder / "task.toml")
     cache = f"--model-cache={folder / 'models'}"
     run_command("draft", str(sample), "--kind=tabular-classification", "--rounds=1", f"--out={draft}", cache)
-    run_command("submit", draft, "--term=min_seats=2", cache)
+    run_command(
+        "submit", draft, "--name=further", "--purpose=Tests a private task.", "--term=min_seats=2", cache
+    )
     parties.wait_for("the task's template", lambda: len(list(hub.client.task_templates())) == 2)
     assert sum(each.asks_for_counts for each in hub.client.task_templates()) == 1, "only the admin's own"
     for member in MEMBERS[:THRESHOLD]:

@@ -33,7 +33,7 @@ def create_consortium(folder: Path) -> Consortium:
     rows, layout = make_table(1200), RunLayout(folder)
     task = collegium.draft(
         rows, kind="tabular-classification", rounds=1, private=False, model_cache=folder.parent / "models"
-    )
+    ).update(name="risk", purpose="Tests a tabular task.")
     # The votes then depend on how each hospital's policy groups its records.
     task = task.update(data={"max_vote_examples": 20})
     folders = write_partition(task.check(rows), PARTITION, layout.data)

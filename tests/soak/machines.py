@@ -178,6 +178,8 @@ def run_machines(folder: Path, rounds: int) -> Iterator[Machines]:
     private = collegium.draft(rows[:PATIENTS], kind="tabular-classification", private=True, **options)
     options["rounds"] = rounds - rounds // 2
     waived = collegium.draft(make_stays(PATIENTS), kind="tabular-regression", private=False, **options)
+    private = private.update(name="private", purpose="Runs for many rounds.")
+    waived = waived.update(name="waived", purpose="Runs for many rounds.")
     studies = [
         Study(1, "default", _set_terms(private.build(layout.task))),
         Study(2, "stays", _set_terms(waived.build(folder / "second-task"))),

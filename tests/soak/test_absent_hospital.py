@@ -38,7 +38,7 @@ def start_task(hub: BuiltinChainHub) -> None:
         rounds=100,
         model_cache=layout.folder / "models",
     )
-    task = draft.build(layout.task)
+    task = draft.update(name="stays", purpose="Runs for many rounds.").build(layout.task)
     task = replace(task, terms=task.terms.model_copy(update={"early_stopping_rounds": 0}))
     partition = {
         name: {HOSPITAL[1]: range(index * PATIENTS, (index + 1) * PATIENTS)}

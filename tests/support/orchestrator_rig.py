@@ -103,7 +103,9 @@ def adapter(value: float) -> bytes:
 @cache
 def task_spec(name: str = "small-task") -> TaskSpec:
     """A valid spec over the small manifest."""
-    return task_specs.task_spec(MANIFEST, name=name, initial_adapter_digest=sha256_digest(INITIAL_ADAPTER))
+    return task_specs.task_spec(
+        MANIFEST, name=name, purpose="Tests the hub.", initial_adapter_digest=sha256_digest(INITIAL_ADAPTER)
+    )
 
 
 def build_terms(spec: TaskSpec, **changes: Any) -> dict[str, Any]:

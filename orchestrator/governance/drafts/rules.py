@@ -68,19 +68,21 @@ def build_spec(request: TemplateTaskRequest, template: TaskSpec) -> TaskSpec:
 
     Raises:
         InvalidDraftError: The name or the purpose is invalid.
+        UndescribedTaskError: One of them is blank or a placeholder.
         InvalidTermsError: A term is invalid, or the privacy budget does not cover the rounds.
     """
     document = json.loads(template.canonical_bytes())
-    document.pop("purpose", None)
-    document |= request.model_dump(include={"name", "purpose"}, exclude_none=True)
+    document |= request.model_dump(include={"name", "purpose"})
     document["initial_adapter_digest"] = request.start_from or template.initial_adapter_digest
     if template.training.schedule.rounds is not None:
         document["training"]["schedule"]["rounds"] = template.build_terms(**request.terms).rounds
     try:
-        return TaskSpec.model_validate_json(json.dumps(document))
+        spec = TaskSpec.model_validate_json(json.dumps(document))
     except ValidationError as error:
         first = error.errors()[0]
         raise InvalidDraftError(str(next(iter(first["loc"]), "task_template")), first["msg"]) from error
+    spec.require_name_and_purpose()
+    return spec
 
 
 def resolve_requested_nodes(nodes: Collection[str], groups: Mapping[str, int], min_seats: int) -> list[str]:
@@ -107,7 +109,9 @@ def resolve_requested_nodes(nodes: Collection[str], groups: Mapping[str, int], m
 
 
 def suggest_request(spec: TaskSpec, terms: Terms, taken: Collection[str]) -> TemplateTaskRequest:
-    """Return a request for a task with this spec and these terms, but without a delayed start.
+    """Return a request for a task with this spec and these terms.
+
+    A name or a purpose that the spec lacks is empty.
 
     Args:
         spec: The spec of a template or an existing task.
@@ -117,11 +121,13 @@ def suggest_request(spec: TaskSpec, terms: Terms, taken: Collection[str]) -> Tem
     stem, _, number = spec.name.rpartition("-")
     stem, last = (stem, int(number)) if stem and number.isdecimal() and len(number) < 7 else (spec.name, 1)
     numbered = (f"{stem[:_NAME_STEM_CHARACTERS]}-{number}" for number in count(last + 1))
-    values = terms.model_dump(exclude={"spec_digest", "initial_adapter_digest", "not_before_unix_s"})
+    values = terms.model_dump(exclude={"spec_digest", "initial_adapter_digest"})
     values["min_improvement"] = values.pop("min_improvement_micronats") / 1e6
     return TemplateTaskRequest(
-        name=next(name for name in chain([spec.name], numbered) if name not in taken),
-        purpose=spec.purpose,
+        name=next(name for name in chain([spec.name], numbered) if name not in taken)
+        if spec.has_name
+        else "",
+        purpose=spec.purpose if spec.has_purpose else "",
         task_template=spec.digest,
         terms=values,
     )

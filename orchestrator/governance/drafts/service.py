@@ -122,7 +122,7 @@ class DraftService:
             return suggest_request(spec, spec.build_terms(), _list_task_names(unit))
 
     def suggest_repetition(self, task: int) -> TemplateTaskRequest:
-        """Return a request that repeats a task under a new name.
+        """Return a request that repeats a task under a new name, and without a delayed start.
 
         Raises:
             NotFoundError: The task does not exist.
@@ -134,7 +134,9 @@ class DraftService:
             groups = _load_groups(unit)
             still_admitted = tuple(node for node in metadata.requested_nodes if node in groups)
         spec = self._load_spec("task_template", terms.spec_digest)
-        request = suggest_request(spec, terms, {*taken, spec.name})
+        request = suggest_request(
+            spec, terms.model_copy(update={"not_before_unix_s": 0}), {*taken, spec.name}
+        )
         return request.model_copy(update={"requested_nodes": still_admitted})
 
     def create(self, request: TemplateTaskRequest) -> GovernanceActionResponse:
@@ -142,6 +144,7 @@ class DraftService:
 
         Raises:
             InvalidDraftError: A field is invalid, or the name is taken.
+            UndescribedTaskError: The name or the purpose is blank or a placeholder.
             InvalidTermsError: The contracts would reject the terms.
             UnprocessableError: The terms do not suit the spec, or the initial adapter is not stored.
         """

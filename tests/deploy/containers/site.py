@@ -111,7 +111,7 @@ class Hub:
         """Create a task of one round for two networks, and return the folder of its base model."""
         random_llama.write(model := self.site.home / "random-llama")
         resolve_source(str(model), self.site.home / "models")
-        (self.site.home / "draft.json").write_text(json.dumps(draft()))
+        (self.site.home / "draft.json").write_text(json.dumps(draft(purpose="Tests the containers.")))
         # It must not wait for a member that an earlier test has admitted.
         options = "--model-cache models --out task --term rounds=1 --term min_seats=2 --term enrolment_s=0"
         self.execute_action(self.cli_json(f"submit draft.json {options}")["action"])

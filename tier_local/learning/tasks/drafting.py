@@ -32,6 +32,7 @@ from contracts.task.draft import WAIVER_NOTICE, Draft
 from contracts.task.privacy import DEFAULT_DELTA
 from contracts.task.probes import NO_SCORES_NOTICE
 from contracts.task.proposal import get_proposal_format
+from contracts.task.spec import PLACEHOLDER_NAME
 from contracts.task.training import BUILTIN_TRAINER, MIN_MASKING_SITES
 from contracts.validation.precision import (
     DEFAULT_NETWORKS,
@@ -253,7 +254,7 @@ def draft(
         },
         "aggregation": {"rule": "closest_majority"} if robust else None,
     }
-    settings = merge_settings({"name": "my-task"}, chosen)
+    settings = merge_settings({"name": PLACEHOLDER_NAME}, chosen)
     if trainer != BUILTIN_TRAINER:
         # A script does a round's work, such as an epoch, in every inner round.
         settings["training"] |= {"trainer": trainer, "inner_rounds": 1}

@@ -259,8 +259,11 @@ class Task:
             out: A folder in which to keep the built task.
 
         Raises:
+            InvalidInputError: The task lacks a name or a purpose; set them with `update`.
             HubError: The hub is unreachable, or refuses the task.
         """
+        with as_invalid_input(ProtocolError):
+            self.spec.require_name_and_purpose()
         with tempfile.TemporaryDirectory() as scratch:
             return self.build(out or scratch).submit(hub)
 

@@ -331,11 +331,20 @@ def test_the_task_form_marks_an_invalid_field_and_keeps_the_input(
     add_task_template(scenario, template := task_spec("template"))
     for data in (template.canonical_bytes(), INITIAL_ADAPTER):
         scenario.artifacts.put(sha256_digest(data), [data])
-    good = {"name": "new", "rounds": "9", "min_improvement": "0,25", "requested_nodes": [AARE, BIRS, DOUBS]}
+    good = {
+        "name": "new",
+        "purpose": "Sorts letters.",
+        "rounds": "9",
+        "min_improvement": "0,25",
+        "requested_nodes": [AARE, BIRS, DOUBS],
+    }
     assert 'id="waiver"' in browser.get("/tasks/new").text
     assert browser.get(f"/tasks/new?template={template.initial_adapter_digest}").status_code == 422
     for change in (
         {"name": SPEC.name},
+        {"name": "my-task"},
+        {"purpose": " "},
+        {"purpose": "One sentence."},
         {"requested_nodes": []},
         {"requested_nodes": [AARE]},
         {"training_s": "inf"},
@@ -344,7 +353,10 @@ def test_the_task_form_marks_an_invalid_field_and_keeps_the_input(
         refused = browser.post("/tasks/new", data=good | change)
         assert (refused.status_code, 'id="problem"' in refused.text) == (422, True), change
         assert re.search('value="9"[^>]* name="rounds"', refused.text)
-        assert bool(re.search('name="name" aria-invalid="true"', refused.text)) == ("name" in change)
+        assert set(re.findall(r'name="(name|purpose)" aria-invalid', refused.text)) == change.keys() & {
+            "name",
+            "purpose",
+        }
     assert not re.findall("/council/0x", browser.get("/council").text)
     drafted = browser.post("/tasks/new", data=good, follow_redirects=False).headers["location"]
     terms = browser.get(f"{drafted}/action.json").json()["action"]["call"]["terms"]

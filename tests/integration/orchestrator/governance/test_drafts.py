@@ -11,6 +11,8 @@ from collegium.common.hub_errors import HubRejectedError
 from collegium.common.web.errors import UnavailableError
 from contracts.api.statistics import DatasetStatistics
 from contracts.digests import sha256_digest
+from contracts.protocol.governance_actions import CreateTask
+from contracts.protocol.terms import Terms
 from contracts.task import TaskSpec
 from orchestrator.artifacts.checks import load_spec
 from orchestrator.chain.projection.queries import ProjectionRepository
@@ -25,6 +27,7 @@ from tests.support.orchestrator_rig import INITIAL_ADAPTER, NETWORKS, adapter, b
 from tests.support.task_specs import changed, to_tabular
 
 TEMPLATE = task_spec("template")
+DESCRIPTION = {"name": "wards", "purpose": "Suggests a ward."}
 
 
 @pytest.fixture
@@ -53,8 +56,7 @@ def test_a_task_is_created_from_a_template(rig: Rig) -> None:
     rig.admit_networks()
     requested_nodes = sorted(network.address for network in NETWORKS[:3])
     draft = {
-        "name": "wards",
-        "purpose": "Suggests a ward.",
+        **DESCRIPTION,
         "task_template": task_template(rig).json()["task_template"],
         "terms": {"rounds": 7, "tolerance": 0.1},
         "requested_nodes": [node.lower() for node in requested_nodes],
@@ -80,7 +82,7 @@ def test_a_task_is_created_from_a_template(rig: Rig) -> None:
 
 def test_training_settings_and_impossible_terms_are_refused(rig: Rig) -> None:
     rig.admit_networks()
-    draft = {"name": "wards", "task_template": task_template(rig).json()["task_template"]}
+    draft = {**DESCRIPTION, "task_template": task_template(rig).json()["task_template"]}
     for change in (
         {"steps": 2},
         {"terms": {"steps": 2}},
@@ -93,9 +95,36 @@ def test_training_settings_and_impossible_terms_are_refused(rig: Rig) -> None:
     assert rig.get("/v1/governance-actions?status=waiting")["items"] == []
 
 
+@pytest.mark.parametrize("change", [{"name": "my-task"}, {"purpose": " "}, {"purpose": "One sentence."}])
+def test_no_operation_drafts_a_task_without_a_name_and_a_purpose(rig: Rig, change: dict[str, str]) -> None:
+    rig.admit_networks()
+    spec = changed(TEMPLATE, **change)
+    assert task_template(rig, spec).is_success, "a template needs neither"
+    terms = build_terms(spec)
+    for path, body in {
+        "/v1/drafts": {**DESCRIPTION, **change, "task_template": spec.digest},
+        "/v1/tasks": {"name": "wards", "terms": terms},
+        "/v1/governance-action-drafts": {"call": {"kind": "create_task", "terms": terms}},
+    }.items():
+        refusal = rig.admin.post(path, json=body)
+        assert (refusal.status_code, refusal.json()["code"]) == (422, "undescribed_task"), path
+
+
+def test_a_task_of_an_earlier_release_needs_a_name_and_a_purpose_only_to_be_repeated(rig: Rig) -> None:
+    rig.admit_networks()
+    rig.put(INITIAL_ADAPTER)
+    rig.put((old := changed(TEMPLATE, name="my-task", purpose=None)).canonical_bytes())
+    rig.execute_action(CreateTask(terms=Terms.parse(build_terms(old))))
+    (task,) = rig.step_until(lambda: rig.get("/v1/tasks")["items"])
+    assert load_spec(rig.artifacts, task["spec_digest"]) == old
+    again = rig.app.state.services[service.DraftService].suggest_repetition(1).model_dump()
+    assert (again["name"], again["purpose"]) == ("", "")
+    assert rig.post("/v1/drafts", again | DESCRIPTION)["status"] == "waiting"
+
+
 def test_name_of_a_discarded_action_can_be_reused(rig: Rig) -> None:
     rig.admit_networks()
-    draft = {"name": "wards", "task_template": task_template(rig).json()["task_template"]}
+    draft = {**DESCRIPTION, "task_template": task_template(rig).json()["task_template"]}
     rig.admin.delete(f"/v1/governance-actions/{rig.post('/v1/drafts', draft)['action']}")
     assert rig.post("/v1/drafts", draft | {"purpose": "Another."})["status"] == "waiting"
 
@@ -104,7 +133,7 @@ def test_task_template_is_kept_until_it_is_withdrawn(rig: Rig) -> None:
     rig.step()
     rig.put(TEMPLATE.canonical_bytes())
     assert rig.admin.put(f"/v1/task-templates/{TEMPLATE.digest}").json()["code"] == "artifact_missing"
-    assert find_invalid_field(rig, {"name": "wards", "task_template": TEMPLATE.digest}) == "task_template"
+    assert find_invalid_field(rig, {**DESCRIPTION, "task_template": TEMPLATE.digest}) == "task_template"
     task_template(rig)
     age(rig, 31)
     assert retention(rig).sweep() == []
@@ -151,7 +180,7 @@ def test_tasks_with_finished_specs_get_their_purpose_and_one_template(
 def test_task_continues_from_a_model(rig: Rig) -> None:
     rig.start_task(rounds=1)
     model = rig.play_round()["aggregate_digest"]
-    draft = {"name": "next", "task_template": rig.get("/v1/tasks/1")["spec_digest"]}
+    draft = {**DESCRIPTION, "task_template": rig.get("/v1/tasks/1")["spec_digest"]}
     continued = rig.post("/v1/drafts", draft | {"start_from": model})["file"]["action"]["call"]["terms"]
     assert continued["initial_adapter_digest"] == model
     assert find_invalid_field(rig, draft | {"start_from": rig.put(adapter(5.0))}) == "start_from"
@@ -190,7 +219,7 @@ def test_a_withdrawal_reaches_a_task_whose_initial_adapter_was_extracted_from_a_
 def test_another_kind_keeps_its_templates_data_and_calibration(rig: Rig) -> None:
     rig.admit_networks()
     template = to_tabular(TEMPLATE)
-    draft = {"name": "risk", "task_template": task_template(rig, template).json()["task_template"]}
+    draft = {**DESCRIPTION, "task_template": task_template(rig, template).json()["task_template"]}
     rig.sign_action(rig.post("/v1/drafts", draft))
     (task,) = rig.step_until(lambda: rig.get("/v1/tasks")["items"])
     spec = load_spec(rig.artifacts, task["spec_digest"])

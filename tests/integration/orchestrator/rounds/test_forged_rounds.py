@@ -60,7 +60,8 @@ def test_forged_model_and_its_descendants_are_withheld_until_voided(rig: Rig) ->
     assert [each["round"] for each in rig.get("/v1/models?limit=1")["items"]] == [1]
     for state in (forged, child):
         assert rig.admin.get(f"/v1/models/{state['aggregate_digest']}").json()["code"] == "aggregate_mismatch"
-        draft = {"name": "next", "task_template": task_spec().digest, "start_from": state["aggregate_digest"]}
+        draft = {"name": "next", "purpose": "Goes on.", "task_template": task_spec().digest}
+        draft["start_from"] = state["aggregate_digest"]
         assert rig.admin.post("/v1/drafts", json=draft).json()["detail"].startswith("start_from:")
 
     rig.execute_action(VoidRound(task=1, round=2))

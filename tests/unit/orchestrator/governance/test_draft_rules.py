@@ -44,13 +44,14 @@ def build_task(request: TemplateTaskRequest, template: TaskSpec = TEMPLATE) -> t
 
 
 def make_draft(**fields: Any) -> TemplateTaskRequest:
-    return TemplateTaskRequest.model_validate({"name": "wards", "task_template": TEMPLATE.digest} | fields)
+    defaults = {"name": "wards", "purpose": "Suggests a ward.", "task_template": TEMPLATE.digest}
+    return TemplateTaskRequest.model_validate(defaults | fields)
 
 
 @pytest.mark.parametrize("template", [TEMPLATE, make_private(TEMPLATE)])
 def test_a_task_differs_from_its_template_only_in_name_purpose_and_schedule(template: TaskSpec) -> None:
     spec, terms = build_task(make_draft(terms={"rounds": 1}), template)
-    expected = template.model_dump() | {"name": "wards", "purpose": None}
+    expected = template.model_dump() | {"name": "wards", "purpose": "Suggests a ward."}
     expected["training"]["schedule"]["rounds"] = 1
     assert spec.model_dump() == expected
     assert (TaskSpec.parse(spec.canonical_bytes()).digest, terms.rounds) == (terms.spec_digest, 1)

@@ -12,9 +12,11 @@ from unittest.mock import create_autospec
 import numpy as np
 import pandas
 import pytest
+from typer.testing import CliRunner
 
 import collegium
 from collegium import BuiltTask, InvalidInputError, Task
+from collegium.cli.main import app
 from deploy.demo import random_llama
 from tests.support.errors import raises_invalid_adapter
 from tests.support.kind_data import make_table, write_rows
@@ -97,8 +99,33 @@ def test_a_built_folder_keeps_the_spec_and_the_terms(table: Task, tmp_path: Path
         BuiltTask.read(tmp_path)
 
 
+def test_the_submit_command_needs_a_name_and_a_purpose_before_it_builds(
+    table: Task, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hub = create_autospec(collegium.Client, instance=True)
+    monkeypatch.setattr("deploy.submit.open_hub", lambda *_: hub)
+    table.save(draft := tmp_path / "task.toml")
+
+    def submit(*arguments: str | Path) -> Any:
+        return json.loads(CliRunner().invoke(app, ["submit", *map(str, arguments), "--json"]).stdout)
+
+    assert submit(draft, "--name=risk", "--out", tmp_path / "task")["error"]["code"] == "undescribed_task"
+    assert not (tmp_path / "task").exists()
+    submit(draft, "--dry-run", "--out", tmp_path / "task")
+    assert submit(tmp_path / "task")["error"]["code"] == "undescribed_task"
+    assert hub.mock_calls == []
+    submit(draft, "--name=risk", "--purpose=Predicts a risk.", "--dry-run", "--out", tmp_path / "task")
+    spec = BuiltTask.read(tmp_path / "task").spec
+    assert (spec.name, spec.purpose) == ("risk", "Predicts a risk.")
+
+
 def test_submitting_uploads_what_the_terms_name(table: Task) -> None:
-    table.submit(hub := create_autospec(collegium.Client, instance=True))
+    hub = create_autospec(collegium.Client, instance=True)
+    for undescribed, field in ((table, "name"), (table.update(name="risk"), "purpose")):
+        with pytest.raises(InvalidInputError, match=f"^{field}:"):
+            undescribed.submit(hub)
+    assert hub.mock_calls == []
+    table.update(name="risk", purpose="Predicts a risk.").submit(hub)
     terms = hub.create_task.call_args.kwargs["terms"]
     assert collegium.TaskSpec.parse(hub.upload_bytes.call_args.args[1]).digest == terms.spec_digest
     assert hub.upload.call_args.args[0] == terms.initial_adapter_digest
