@@ -241,8 +241,12 @@ class Settings(BaseSettings):
             SettingsError: The file cannot be read.
             InvalidDeploymentError: Its content is invalid.
         """
+        return Deployment.parse(self.read_deployment_file())
+
+    def read_deployment_file(self) -> bytes:
+        """Return the content of `deployment_file`, or raise `SettingsError`."""
         try:
-            return Deployment.parse(self.deployment_file.read_bytes())
+            return self.deployment_file.read_bytes()
         except OSError as error:
             raise SettingsError(
                 f"{describe_setting('deployment_file')}: {self.deployment_file}: {error.strerror}; "

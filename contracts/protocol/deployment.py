@@ -1,5 +1,6 @@
 """The deployment file: a consortium's chain, contract version and addresses and first block."""
 
+import json
 from typing import Annotated, Self
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError, field_validator
@@ -28,6 +29,17 @@ class OtherContractVersionError(InvalidDeploymentError):
     """A deployment names contracts of a version that this release cannot use or check."""
 
     code = "other_contract_version"
+
+
+def find_earlier_version(data: bytes) -> int | None:
+    """Return a deployment file's contract version if it precedes this release's. Raises as `parse` does."""
+    try:
+        Deployment.parse(data)
+    except OtherContractVersionError:
+        if (version := int(json.loads(data)["contract_version"])) < CONTRACT_VERSION:
+            return version
+        raise
+    return None
 
 
 def raise_for_other_version(error: ValidationError) -> None:

@@ -75,16 +75,22 @@ def _read_keys(settings: Settings, config: Path) -> dict[str, bytes]:
     return keys
 
 
+def list_artifacts(settings: Settings) -> tuple[ArtifactStore, list[str]]:
+    """Return the hub's artifact store, and the digests in it."""
+    with acting_as(find_service_user(settings)):
+        store = open_artifacts(settings)
+        return store, list(store.list_unused_since(_FAR_FUTURE_UNIX_S))
+
+
 def _add_artifacts(backup: BackupWriter, settings: Settings) -> list[str]:
     """Add the intact artifacts, and return the digests of the others."""
-    with acting_as(hub := find_service_user(settings)):
-        store = open_artifacts(settings)
-        digests, damaged = list(store.list_unused_since(_FAR_FUTURE_UNIX_S)), []
+    store, digests = list_artifacts(settings)
+    hub, damaged = find_service_user(settings), []
     for digest in digests:
         # Verified in a copy, because an entry cannot be taken out of the archive again.
         with tempfile.TemporaryFile(dir=settings.state_folder) as copy:
             try:
-                copy.writelines(_read_as(hub, store, digest))
+                copy.writelines(read_artifact(hub, store, digest))
             except DigestMismatchError:
                 damaged.append(digest)
             except NotFoundError:
@@ -95,7 +101,7 @@ def _add_artifacts(backup: BackupWriter, settings: Settings) -> list[str]:
     return damaged
 
 
-def _read_as(user: Account | None, store: ArtifactStore, digest: str) -> Iterator[bytes]:
+def read_artifact(user: Account | None, store: ArtifactStore, digest: str) -> Iterator[bytes]:
     """Yield an artifact's chunks, each read as ``user``. Raises `DigestMismatchError` after the last."""
     with acting_as(user):
         chunks, sha256 = store.chunks(digest), hashlib.sha256()

@@ -14,6 +14,7 @@ from deploy.hub.backup import back_up_hub
 from deploy.hub.components import Component
 from deploy.hub.restore import restore
 from deploy.hub.settings_file import SYSTEM_STATE_FOLDER, choose_settings_file, require_settings_file
+from deploy.hub.steps import read_schema_revision
 from deploy.hub.units import TARGET
 from deploy.hub.upgrade import upgrade
 from orchestrator.cli.server import audit_local_operation, load_hub_settings, use_config
@@ -70,12 +71,20 @@ class HubMaintenance:
         """Migrate the settings and the database, and regenerate the service files."""
         before = file.read_bytes()
         upgrade_settings(file, HUB_SETTINGS)
+        settings = load_hub_settings()
+        revision = read_schema_revision(settings)
         try:
-            yield from (f"created {line}" for line in upgrade(load_hub_settings(), file, request))
-        except OtherContractVersionError:
-            # Only the earlier release can run these contracts, and it cannot read migrated settings.
-            file.write_bytes(before)
+            yield from (f"created {line}" for line in upgrade(settings, file, request))
+        except (CommandError, OtherContractVersionError):
+            # The earlier release can still run this hub, but cannot read migrated settings.
+            if read_schema_revision(settings) == revision:
+                file.write_bytes(before)
             raise
+        if not settings.deployment_file.exists():
+            yield (
+                "Next: deploy new contracts with `collegium hub init --member ADDRESS --threshold N`. "
+                "Then invite every network again."
+            )
         yield "Next: `systemctl daemon-reload` if systemd runs the hub, then restart the hub."
 
 

@@ -1,13 +1,16 @@
 """Backup and upgrade of a node's installation. Each step runs as the user who owns the files."""
 
+import shutil
 from pathlib import Path
 
+from collegium.common.cli.output import print_status
 from collegium.common.machine.backup_archive import BackupOutput, open_backup, read_entries
-from collegium.common.machine.commands import chown_subfolder, run_as_owner
+from collegium.common.machine.commands import DECISIONS_FOLDER, chown_subfolder, run_as_owner
 from collegium.common.machine.errors import MachineStateError
 from collegium.common.machine.maintenance import InstallationMaintenance, add_operator_files
 from collegium.common.system.privileges import find_owner
 from collegium.common.system.settings_file import update_setting
+from contracts.protocol.deployment import find_earlier_version
 from deploy.node.setup import (
     ENROLMENT_FILE,
     SERVER_KIT,
@@ -20,7 +23,7 @@ from tier_global.flower.bundle import installed_bundle
 from tier_global.flower.supernode.supervisor import is_running
 from tier_global.node.config import NodeConfig
 from tier_global.node.decisions import Decisions
-from tier_global.node.factory import list_database_files
+from tier_global.node.factory import list_contract_state, list_database_files
 from tier_local.common.network import Network
 from tier_local.nvflare.provisioning.invites import read_invites, revoke_invite
 from tier_local.nvflare.provisioning.kit import CONFIG_FOLDERS, Kit
@@ -108,7 +111,26 @@ def _upgrade_node(config: NodeConfig) -> tuple[str | None, int | None]:
     network = Network.read(config.file)
     if network.admin_kit is not None:
         upgrade_kit(network.admin_kit)
+    if config.deployment_file.exists() and (
+        version := find_earlier_version(config.deployment_file.read_bytes())
+    ):
+        _retire_contracts(config, config.file.with_name(f"contracts-{version}"))
     return read_server_address(network)
+
+
+def _retire_contracts(config: NodeConfig, archive: Path) -> None:
+    """Archive all that refers to tasks by number, because new contracts count from 1 again."""
+    # The deployment file comes last, so that an interrupted upgrade can be repeated.
+    paths = (*list_contract_state(config), config.file.with_name(DECISIONS_FOLDER), config.deployment_file)
+    archive.mkdir(mode=0o700, exist_ok=True)
+    for path in filter(Path.exists, paths):
+        folder = archive if path.parent == config.file.parent else archive / path.parent.name
+        folder.mkdir(exist_ok=True)
+        shutil.move(path, folder / path.name)
+    print_status(
+        f"This release needs new contracts, so the old ones' state is now in {archive}. "
+        "Ask the hub's admin for a new invite, and pass it to `collegium node init --invite FILE`."
+    )
 
 
 MAINTENANCE = InstallationMaintenance(

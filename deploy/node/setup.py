@@ -36,7 +36,7 @@ from tier_global.flower.bundle import installed_bundle
 from tier_global.flower.key import create_flower_key
 from tier_global.keys import SigningKey, create_key, read_key
 from tier_global.node.config import SETTINGS_FILE, NodeConfig
-from tier_global.node.factory import connect_chain, is_hub_endpoint, read_deployment
+from tier_global.node.factory import connect_chain, is_hub_endpoint, read_deployment, resolve_rpc_endpoint
 from tier_global.node.settings import open_settings, settings_as_owner
 from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_local.common.network import Network
@@ -112,7 +112,10 @@ def set_up_node(
         assert options is not None
         _make_files(folder, invite, options, owner)
     config = open_settings(folder / SETTINGS_FILE)
-    network, deployment = Network.read(config.file), read_deployment(config)
+    network = Network.read(config.file)
+    if invite is not None and not config.deployment_file.exists():
+        _adopt_contracts(config, invite)
+    deployment = read_deployment(config)
     if invite is not None and (invite.network, invite.deployment) != (network.name, deployment):
         raise bad_input(
             f"the invite is for another network or consortium than {folder}: choose another --folder"
@@ -283,6 +286,14 @@ def _make_files(folder: Path, invite: Invite, options: NodeOptions, owner: Signi
     text += "\n[network]\n\n" + render_toml(Network, network)
     # Private, because an RPC URL often contains an API key.
     atomic_write(folder / SETTINGS_FILE, (_HEAD + text).encode(), is_private=True)
+
+
+def _adopt_contracts(config: NodeConfig, invite: Invite) -> None:
+    """Store an invite's contracts at a node whose upgrade has retired the earlier ones."""
+    if (invite.network, invite.hub_url) != (config.network_name, config.hub_url):
+        raise bad_input(f"the invite is for another network or hub than {config.file}: ask for a new one")
+    describe_council(JsonRpcChainView(resolve_rpc_endpoint(config), invite.deployment), invite.deployment)
+    atomic_write(config.deployment_file, invite.deployment.to_json())
 
 
 def _build_settings(invite: Invite, options: NodeOptions) -> tuple[dict[str, Any], dict[str, Any]]:

@@ -1,20 +1,25 @@
-"""This release upgrades the saved node and hospital of every release, and a hub with its own contracts."""
+"""This release upgrades the saved hub, node and hospital of every release."""
 
 import json
 import os
 import sqlite3
 from contextlib import closing
+from hashlib import sha256
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
 import pytest
 
+from collegium.common.cli.output import bad_input
 from collegium.common.system.settings_file import InvalidSettingsError
 from contracts.protocol.abi import CONTRACT_VERSION
 from contracts.versions import HUB_SETTINGS
 from deploy.consortium.deployed.ports import reserve_port
+from deploy.hub import steps
 from deploy.hub.builtin_chain.service import ensure_chain_runs
+from deploy.hub.retirement import KEPT_TABLES
+from orchestrator.database.tables import all_tables
 from orchestrator.settings import SettingsError, build_settings, load_settings
 from tests.formats import saved_states
 from tests.formats.schemas import STATES
@@ -22,7 +27,8 @@ from tests.integration.collegium.common.machine.test_backup import run
 from tests.support.backup_keys import RECIPIENT
 from tests.support.node_settings import set_settings, settings_in
 from tier_global.node.config import NodeConfig
-from tier_global.node.factory import open_node_database
+from tier_global.node.decisions import Decisions
+from tier_global.node.factory import list_database_files, open_node_database
 
 RELEASES = sorted(each.name for each in STATES.iterdir())
 WITH_THESE_CONTRACTS = [
@@ -30,6 +36,7 @@ WITH_THESE_CONTRACTS = [
     for each in RELEASES
     if json.loads((STATES / each / "hub/deployment.json").read_text())["contract_version"] == CONTRACT_VERSION
 ]
+WITH_EARLIER_CONTRACTS = sorted({*RELEASES} - {*WITH_THESE_CONTRACTS})
 
 
 def load(release: str, role: str, folder: Path) -> tuple[Path, Any]:
@@ -37,14 +44,46 @@ def load(release: str, role: str, folder: Path) -> tuple[Path, Any]:
     return saved_states.load_folder(STATES / release / role, folder / role), facts[role]
 
 
-@pytest.mark.parametrize("release", sorted({*RELEASES} - {*WITH_THESE_CONTRACTS}))
-def test_a_hub_with_earlier_contracts_is_refused_and_kept(release: str, tmp_path: Path) -> None:
+def execute(file: Path, query: str) -> list[Any]:
+    with closing(sqlite3.connect(file)) as database, database:
+        return database.execute(query).fetchall()
+
+
+@pytest.mark.parametrize("release", WITH_EARLIER_CONTRACTS)
+def test_a_hub_archives_earlier_contracts(release: str, tmp_path: Path) -> None:
     home, facts = load(release, "hub", tmp_path)
-    before = (home / "hub.toml").read_bytes()
+    database, deployment = home / "database/hub.sqlite3", (home / "deployment.json").read_bytes()
+    documents, digest = execute(database, "SELECT * FROM chain_documents"), sha256(b"model").hexdigest()
+    (artifact := home / "artifacts" / digest[:2] / digest).parent.mkdir()
+    artifact.write_bytes(b"model")
     with patch.dict(os.environ, COLLEGIUM_CONFIG=str(home / "hub.toml")):
-        result = run("hub", "upgrade", "--out", tmp_path / "backup", "--recipient", RECIPIENT, exit_code=2)
-    assert result["error"]["code"] == "other_contract_version"
-    assert ((home / "hub.toml").read_bytes(), saved_states.read_hub_facts(home)) == (before, facts)
+        with patch.object(steps, "migrate_database", side_effect=bad_input("interrupted")):
+            run("hub", "upgrade", exit_code=2)
+        run("hub", "upgrade")
+    (archive,) = home.glob("contracts-*")
+    assert (archive / "deployment.json").read_bytes() == deployment
+    assert (archive / artifact.relative_to(home)).read_bytes() == b"model"
+    assert execute(archive / "database.sqlite3", "SELECT * FROM chain_documents") == documents != []
+    assert saved_states.read_hub_facts(home) == facts
+    assert ("retire_contracts",) in execute(database, "SELECT operation FROM audit_log")
+    assert execute(database, "SELECT * FROM chain_documents") == []
+    assert not (home / "deployment.json").exists()
+    assert all_tables().tables.keys() >= KEPT_TABLES
+
+
+@pytest.mark.parametrize("release", WITH_EARLIER_CONTRACTS)
+def test_a_hub_keeps_earlier_contracts_while_a_task_is_open(release: str, tmp_path: Path) -> None:
+    home, _ = load(release, "hub", tmp_path)
+    database, task = home / "database/hub.sqlite3", json.dumps({"task": 1, "ended_unix_s": None})
+    execute(database, f"INSERT INTO chain_documents VALUES ('task', '1', 3, NULL, '{task}')")
+    files = (home / "hub.toml", home / "deployment.json")
+    before = [each.read_bytes() for each in files], execute(database, "SELECT * FROM alembic_version")
+    with patch.dict(os.environ, COLLEGIUM_CONFIG=str(home / "hub.toml")):
+        assert run("hub", "upgrade", exit_code=2)["error"]["code"] == "open_tasks"
+    assert (
+        [each.read_bytes() for each in files],
+        execute(database, "SELECT * FROM alembic_version"),
+    ) == before
 
 
 @pytest.mark.parametrize("release", WITH_THESE_CONTRACTS)
@@ -56,11 +95,24 @@ def test_hub(release: str, tmp_path: Path) -> None:
         with ensure_chain_runs(load_settings()):
             run("hub", "projection")
     assert saved_states.read_hub_facts(home) == facts
-    with closing(sqlite3.connect(home / "database/hub.sqlite3")) as database:
-        assert ("backup",) in database.execute("SELECT operation FROM audit_log")
+    assert ("backup",) in execute(home / "database/hub.sqlite3", "SELECT operation FROM audit_log")
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", WITH_EARLIER_CONTRACTS)
+def test_a_node_archives_earlier_contracts(release: str, tmp_path: Path) -> None:
+    home, facts = load(release, "node", tmp_path)
+    (decisions := Decisions(home / "node.toml")).write(1, "refused")
+    for _ in range(2):
+        run("node", "upgrade", "--config", home)
+    config, (archive,) = NodeConfig.load(home / "node.toml"), home.glob("contracts-*")
+    assert config.address == facts["address"]
+    assert len(execute(archive / "state/signed.sqlite", "SELECT * FROM signed")) == len(facts["signed"])
+    # The new contracts will have a task 1 too.
+    assert decisions.read(1) is None
+    assert not any(map(Path.exists, (config.deployment_file, *list_database_files(config))))
+
+
+@pytest.mark.parametrize("release", WITH_THESE_CONTRACTS)
 def test_node(release: str, tmp_path: Path) -> None:
     home, facts = load(release, "node", tmp_path)
     run("node", "upgrade", "--config", home)

@@ -175,6 +175,10 @@ def read_deployment(config: NodeConfig) -> Deployment:
     """
     try:
         return Deployment.parse(read_text(config.deployment_file).encode())
+    except FileNotFoundError as error:
+        raise SetupError(
+            f"{config.deployment_file} is missing: join with `collegium node init --invite FILE`"
+        ) from error
     except OSError as error:
         raise SetupError(f"{config.deployment_file} cannot be read: {error.strerror}") from error
     except ProtocolError as error:
@@ -184,6 +188,13 @@ def read_deployment(config: NodeConfig) -> Deployment:
 def list_database_files(config: NodeConfig) -> list[Path]:
     """Return the SQLite files in which the node records what it has signed and replied."""
     return [_get_signature_log_file(config), config.state_folder / _DATABASE_FILE]
+
+
+def list_contract_state(config: NodeConfig) -> list[Path]:
+    """Return the files and folders that refer to the tasks and blocks of the present contracts."""
+    signed = _get_signature_log_file(config)
+    signers = (*signed.parent.glob(f"{signed.name}*"), *signed.parent.glob(_CHECKPOINT_FILE))
+    return sorted({*config.state_folder.glob("*"), *signers})
 
 
 def _get_signature_log_file(config: NodeConfig) -> Path:

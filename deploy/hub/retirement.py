@@ -1,0 +1,99 @@
+"""Retires contracts of an earlier version, so that ``collegium hub init`` can deploy new ones.
+
+Contracts are immutable, and new ones number their tasks from 1 again. So whatever the hub knows about the old
+ones moves to an archive, which the earlier release can read.
+"""
+
+import json
+import shutil
+from contextlib import closing
+from pathlib import Path
+
+from sqlalchemy import delete, select
+
+from collegium.common.cli.output import bad_input
+from collegium.common.database.engine import open_engine
+from collegium.common.system.files import atomic_write, atomic_writer, staging_folder, sync_folder
+from collegium.common.system.privileges import acting_as
+from collegium.common.web.audit_context import build_local_context
+from deploy.hub import steps
+from deploy.hub.backup import list_artifacts, read_artifact
+from deploy.hub.database_dump import dump_database, dump_file_name
+from orchestrator.audit.queries import AuditRepository
+from orchestrator.chain.projection.tables import DOCUMENTS
+from orchestrator.cli.system_users import find_service_user
+from orchestrator.common.clock import SystemClock
+from orchestrator.common.errors import DigestMismatchError
+from orchestrator.composition import open_database
+from orchestrator.database.tables import all_tables
+from orchestrator.identity.tables import SessionRecord, TokenRecord
+from orchestrator.settings import Settings
+
+KEPT_TABLES = {
+    *("users", "passkeys", "sessions", "api_tokens", "challenge_key"),
+    *("audit_log", "audit_refusals", "audit_check"),
+    *("names", "policies", "spec_metadata"),
+}
+"""These mean the same under any contracts. The audit log is anchored anew, from its first row."""
+
+
+def require_ended_tasks(settings: Settings) -> None:
+    """Raise `CommandError` if the old contracts have a task that has not ended."""
+    query = select(DOCUMENTS.c.body).filter_by(kind="task", replaced_block=None)
+    engine = open_engine(settings.database_url)
+    try:
+        with acting_as(find_service_user(settings)), engine.connect() as connection:
+            tasks = list(map(json.loads, connection.scalars(query)))
+    finally:
+        engine.dispose()
+    if running := ", ".join(str(each["task"]) for each in tasks if each["ended_unix_s"] is None):
+        raise bad_input(
+            f"this release needs new contracts, but task(s) {running} of the old ones have not ended: "
+            "finish or cancel them with the earlier release",
+            "open_tasks",
+        )
+
+
+def retire_contracts(settings: Settings, version: int) -> steps.StatusLines:
+    """Archive a stopped hub's state, migrate its database, and remove what belongs to the old contracts.
+
+    Safe to repeat after an interruption, because the deployment file is removed last.
+    """
+    if not (archive := settings.state_folder / f"contracts-{version}").exists():
+        yield from _write_archive(settings, archive)
+    yield f"the archive of the old contracts' tasks and artifacts, which no backup includes: {archive}"
+    yield f"the database's tables, revision {steps.migrate_database(settings)}"
+    with (
+        acting_as(find_service_user(settings)),
+        closing(open_database(settings)) as database,
+        database.write() as unit,
+    ):
+        for table in reversed(all_tables().sorted_tables):
+            if table.name not in KEPT_TABLES:
+                unit.execute(delete(table))
+        # No node is admitted to the new contracts yet.
+        for credential in (SessionRecord, TokenRecord):
+            unit.execute(delete(credential).where(credential.node.is_not(None)))
+        entry = build_local_context("retire_contracts").entry("done", SystemClock().now_unix_s())
+        unit[AuditRepository].append(entry)
+    settings.deployment_file.unlink()
+
+
+def _write_archive(settings: Settings, archive: Path) -> steps.StatusLines:
+    with staging_folder(archive) as folder:
+        atomic_write(folder / "deployment.json", settings.deployment_file.read_bytes())
+        with dump_database(settings) as dump, atomic_writer(folder / dump_file_name(settings)) as copy:
+            shutil.copyfileobj(dump, copy)
+        # The hub will delete them, because nothing refers to them any more.
+        store, digests = list_artifacts(settings)
+        for digest in digests:
+            (file := folder / "artifacts" / digest[2:4] / digest[2:]).parent.mkdir(
+                parents=True, exist_ok=True
+            )
+            try:
+                with atomic_writer(file) as copy:
+                    copy.writelines(read_artifact(find_service_user(settings), store, digest))
+            except DigestMismatchError:
+                yield f"no copy of the damaged artifact {digest}"
+        folder.rename(archive)
+    sync_folder(archive.parent)
