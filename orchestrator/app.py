@@ -85,6 +85,8 @@ _ROUTERS = (
     identity.users,
     comment_routes.router,
 )
+_STREAMED_PREFIXES = (artifact_router.PREFIX, "/files/")
+"""Where the API and the dashboard transfer artifacts. The proxy must allow large bodies there."""
 _DEFAULT_OPTIONS = AppOptions()
 
 
@@ -126,8 +128,8 @@ def create_app(
     for router in (*_ROUTERS, _own_router, *dashboard.ROUTERS):
         # `include_router` would build every route a second time.
         app.router.routes.extend(router.routes)
-    app.add_middleware(TimeoutMiddleware, streamed_prefix=artifact_router.PREFIX)
-    app.add_middleware(AuditMiddleware, refusals=refusals, streamed_prefix=artifact_router.PREFIX)
+    app.add_middleware(TimeoutMiddleware, streamed_prefixes=_STREAMED_PREFIXES)
+    app.add_middleware(AuditMiddleware, refusals=refusals, streamed_prefixes=_STREAMED_PREFIXES)
     app.add_middleware(HeaderLimitMiddleware)
     app.add_middleware(RequestMetricsMiddleware, metrics=app.state.metrics)
     # Outermost, so that error responses of the other middleware get these headers too.

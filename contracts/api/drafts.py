@@ -13,7 +13,7 @@ class TaskTemplateResponse(ResponseModel):
 
     `task_template` is the digest of the template's spec, and `template` the kind of chat template.
     `template` and `max_tokens` are null unless the model is a causal language model. `asks_for_counts` is
-    false if the hub made the template of a submitted task; nodes offer their hospitals only the others.
+    false for a task that was submitted, or uploaded in the dashboard; hospitals are offered only the others.
     """
 
     task_template: Digest

@@ -40,20 +40,20 @@ class AuditMiddleware:
     Args:
         app: The wrapped application.
         refusals: Writes the refusals.
-        streamed_prefix: Path prefix of uploads, whose bodies are not buffered.
+        streamed_prefixes: Path prefixes of uploads, whose bodies are not buffered.
     """
 
-    def __init__(self, app: ASGIApp, refusals: RefusalLog, streamed_prefix: str) -> None:
+    def __init__(self, app: ASGIApp, refusals: RefusalLog, streamed_prefixes: tuple[str, ...]) -> None:
         self._app = app
         self._refusals = refusals
-        self._streamed_prefix = streamed_prefix
+        self._streamed_prefixes = streamed_prefixes
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Handle one request."""
         if scope["type"] != "http":
             await self._app(scope, receive, send)
             return
-        request = _Request(scope, receive, keeps_body=not scope["path"].startswith(self._streamed_prefix))
+        request = _Request(scope, receive, keeps_body=not scope["path"].startswith(self._streamed_prefixes))
 
         async def send_and_record(message: Message) -> None:
             if message["type"] == "http.response.start":
@@ -139,13 +139,13 @@ class _Request:
         return message if isinstance(message, dict) else body
 
     def _body_digest(self) -> str | None:
-        # Bodies of forms may hold a secret that is short enough to be guessed from its digest.
-        if not self._scope["path"].startswith(_API_PREFIX):
-            return None
         if not self._keeps_body:
             digest = self._scope.get("path_params", {}).get(_PATH_DIGEST)
             is_upload = self._may_change and isinstance(digest, str) and is_digest(digest)
             return mask_digest(digest) if is_upload else None
+        # Bodies of forms may hold a secret that is short enough to be guessed from its digest.
+        if not self._scope["path"].startswith(_API_PREFIX):
+            return None
         return sha256_digest(self._body) if self._body else None
 
 

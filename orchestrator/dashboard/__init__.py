@@ -17,6 +17,6 @@ from orchestrator.dashboard.pages import (
     withdrawals,
 )
 
-# `drafting` must precede `tasks`, or /tasks/new would match /tasks/{task}.
+# `drafting` must precede `tasks`, or /tasks/new and /tasks/upload would match /tasks/{task}.
 _PAGES = (overview, networks, drafting, tasks, rounds, models, withdrawals, council, audit, settings)
 ROUTERS = tuple(each.router for each in (static_files, sign_in, single_sign_on, *_PAGES))

@@ -132,7 +132,7 @@ def _get_slot(
 
 async def _read_form(request: Request) -> QueryParams:
     """Read a URL-encoded form. Raises `TooLargeError` or `RequestTimeoutError`."""
-    if request.method in _SAFE_METHODS:
+    if request.method != "POST":
         return QueryParams()
     is_sign_in = request.url.path.startswith("/log")
     body = await read_body(request, MAX_SIGN_IN_BYTES if is_sign_in else MAX_FORM_BYTES)

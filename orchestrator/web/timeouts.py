@@ -45,13 +45,13 @@ class TimeoutMiddleware:
 
     Attributes:
         app: The wrapped application.
-        streamed_prefix: Path prefix of streaming routes, which have only an idle timeout.
+        streamed_prefixes: Path prefixes of streaming routes, which have only an idle timeout.
         request_timeout_s: Total time for an ordinary request.
         idle_timeout_s: Time for the client to read one chunk of a stream.
     """
 
     app: ASGIApp
-    streamed_prefix: str
+    streamed_prefixes: tuple[str, ...]
     request_timeout_s: float = REQUEST_TIMEOUT_S
     idle_timeout_s: float = IDLE_TIMEOUT_S
 
@@ -60,7 +60,7 @@ class TimeoutMiddleware:
         if scope["type"] != "http":
             await self.app(scope, receive, send)
             return
-        is_stream = scope["path"].startswith(self.streamed_prefix)
+        is_stream = scope["path"].startswith(self.streamed_prefixes)
         has_begun = False
 
         async def send_in_time(message: Message) -> None:

@@ -39,6 +39,7 @@ def fill(page: Page, **fields: str) -> None:
 
 def sign_and_submit(page: Page, key_files: Iterable[Path], deployment: Path, folder: Path) -> None:
     """Download the page's governance action, sign it with each key, and submit the signed file."""
+    page.get_by_text("Sign with a key file instead").press("Enter")
     file = download_file(page, "Download action file", folder)
     for key_file in key_files:
         options = ("--key-file", str(key_file), "--deployment", str(deployment), "--yes")

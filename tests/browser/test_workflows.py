@@ -8,8 +8,6 @@ import json
 import re
 import time
 from collections.abc import Iterator
-from dataclasses import dataclass
-from pathlib import Path
 
 import httpx
 import pytest
@@ -18,108 +16,36 @@ from typer.testing import CliRunner
 
 from collegium.cli.main import app as collegium
 from collegium.verify.cli import app as verify
-from contracts.digests import ZERO_DIGEST, file_digest, sha256_digest
-from contracts.protocol.invite import Invite
-from contracts.protocol.messages import Enrolment
+from contracts.digests import file_digest
 from contracts.task import TaskSpec
-from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.audit.self_check import AuditSelfCheck
 from orchestrator.dashboard.translator import get_translator
-from orchestrator.identity.users import UserService
-from tests.browser.actions import download_file, expect_text, fill, follow, press, sign_and_submit
-from tests.browser.chromium import Tabs, served, violations
-from tests.chain.anvil import running_anvil
-from tests.chain.consortium import COUNCIL_KEYS, MEMBERS, ChainConsortium, write_key
-from tests.chain.hub_on_anvil import Hub
-from tests.chain.scripted_nodes import INITIAL_ADAPTER, ArtifactFolder, RoundScript, ScriptedNode, build_spec
+from tests.browser.actions import download_file, expect_text, fill, follow, press
+from tests.browser.chromium import violations
+from tests.browser.consortium import NEWCOMER, Consortium, enrol_newcomer, serve_consortium
+from tests.chain.consortium import MEMBERS
+from tests.chain.scripted_nodes import INITIAL_ADAPTER, RoundScript, build_spec
 from tests.support.dashboard_scenario import message
 from tests.support.task_specs import changed
-
-NEWCOMER = ScriptedNode("newcomer", 4, account_key="0x" + "09" * 32, key="0x" + "09" * 32)
-
-
-@dataclass
-class Consortium:
-    """Three networks, a council of three, and a hub whose worker runs only on demand."""
-
-    hub: Hub
-    url: str
-    folder: Path
-    tabs: Tabs
-
-    @property
-    def scripted(self) -> ChainConsortium:
-        return self.hub.consortium
-
-    def catch_up(self) -> None:
-        """Flush the outbox and index the chain. Scripted nodes play the rounds, not the hub."""
-        for _ in range(2):
-            self.hub.worker.outbox.run_once()
-            self.scripted.anvil.mine()
-            self.hub.clock.unix_s = self.scripted.reader.head().timestamp_unix_s
-            self.hub.worker.indexer.run_once()
-
-    def with_passkey(self, link: str) -> Page:
-        """Open a sign-in link, register a passkey, and sign in again with it."""
-        page = self.tabs.open(self.url)
-        authenticator = page.context.new_cdp_session(page)
-        authenticator.send("WebAuthn.enable")
-        able = dict.fromkeys(("hasResidentKey", "hasUserVerification", "isUserVerified"), True)
-        options = {"protocol": "ctap2", "transport": "internal", **able}
-        authenticator.send("WebAuthn.addVirtualAuthenticator", {"options": options})
-        page.goto(link)
-        press(page, "Sign in")
-        page.get_by_label("Passkey name").fill("Laptop")
-        press(page, "Add passkey")
-        expect_text(page, message("summary-account-passkeys", n=1))
-        press(page, "Sign out")
-        press(page, "Sign in with a passkey")
-        expect(page.get_by_role("heading", name="Overview")).to_be_visible()
-        return page
-
-    def council_signs(self, page: Page) -> None:
-        keys = [write_key(self.folder / f"member-{n}.key", COUNCIL_KEYS[n]) for n in range(2)]
-        sign_and_submit(page, keys, self.folder / "deployment.json", self.folder)
-        expect_text(page, message("summary-action-sending"))
-        self.catch_up()
-        expect_text(page, message("summary-action-executed"))
-
-    @property
-    def deployment(self) -> tuple[str, str]:
-        return "--deployment", str(self.folder / "deployment.json")
 
 
 @pytest.fixture(scope="module")
 def consortium(browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consortium]:
-    folder, port, tabs = tmp_path_factory.mktemp("jobs"), reserve_port(), Tabs(browser)
-    with running_anvil(folder / "anvil.log") as anvil:
-        scripted = ChainConsortium.deploy(anvil, folder, collateral=1000 * 10**18)
-        hub = Hub(scripted, folder, f"http://localhost:{port}")
-        scripted.artifacts = ArtifactFolder(folder / "stored")
-        scripted.artifacts.store(INITIAL_ADAPTER)
-        (folder / "deployment.json").write_bytes(scripted.deployment.to_json())
+    with serve_consortium(browser, tmp_path_factory.mktemp("jobs"), collateral=1000 * 10**18) as running:
         template = changed(
             build_spec("template"),
             data={"kind": "choices", "labels": ["skin", "eyes"], "max_tokens": 8},
             example={"text": "A rash.", "completion": "skin"},
         )
-        assert hub.request(
-            "PUT", f"/v1/task-templates/{scripted.artifacts.store(template.canonical_bytes())}"
-        ).is_success
-        with served(hub.app, port):
-            yield Consortium(hub, f"http://localhost:{port}", folder, tabs)
-            tabs.close()
-        hub.database.close()
+        running.scripted.artifacts.store(INITIAL_ADAPTER)
+        digest = running.scripted.artifacts.store(template.canonical_bytes())
+        assert running.hub.request("PUT", f"/v1/task-templates/{digest}").is_success
+        yield running
 
 
 @pytest.fixture(scope="module")
 def admin(consortium: Consortium) -> Page:
-    """The first admin, signed in with a link like that of `collegium admin dashboard-link --user`."""
-    return consortium.with_passkey(
-        UserService(consortium.hub.database, consortium.hub.clock)
-        .create_local_link("Ada", is_new_admin=True)
-        .url
-    )
+    return consortium.sign_in_first_admin()
 
 
 def add_user(consortium: Consortium, admin: Page, name: str, role: str) -> Page:
@@ -143,27 +69,11 @@ def test_an_admin_invites_a_network_checks_its_keys_and_has_it_admitted(
     follow(admin, "Invite network")
     admin.get_by_label("Network name").fill("Emme Clinics")
     press(admin, "Create invite")
-    invite = Invite.parse(download_file(admin, "Download invite", consortium.folder).read_text())
+    invite = download_file(admin, "Download invite", consortium.folder)
     follow(admin, "Overview")
-    keys = {
-        "node": NEWCOMER.address,
-        "signer": NEWCOMER.address,
-        "flower_key": "",
-        "certificate": ZERO_DIGEST,
-    }
-    statement = Enrolment.parse(
-        keys | {"network": invite.network, "invite": sha256_digest(invite.secret.encode())}
-    )
-    domain = invite.deployment.registry_domain
-    body = {
-        "invite": invite.secret,
-        "message": statement.model_dump(),
-        "signature": statement.sign(domain, NEWCOMER.key),
-    }
-    httpx.post(f"{invite.hub_url}/v1/enrolments", json=body, trust_env=False).raise_for_status()
+    groups = enrol_newcomer(invite)
 
     follow(admin, "Review enrolment")
-    groups = statement.check_number(domain).split()
     assert not any(group in admin.get_by_role("main").inner_text() for group in groups)
     admin.get_by_label("Group 1").focus()
     for group in (*groups[:3], f"{(int(groups[3]) + 1) % 100_000:05}", *groups[4:]):

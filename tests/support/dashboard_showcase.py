@@ -70,6 +70,7 @@ PAGES = (
     ShowcasePage("tasks", "/tasks"),
     ShowcasePage("task", "/tasks/1"),
     ShowcasePage("task-waiting", "/tasks/2"),
+    ShowcasePage("task-upload", "/tasks/upload"),
     ShowcasePage("task-new", "/tasks/new"),
     ShowcasePage("pause", "/tasks/1/pause"),
     ShowcasePage("round", "/tasks/1/rounds/2"),

@@ -1,4 +1,4 @@
-"""Governance action pages. Actions are drafted here; council members sign them on their own machines."""
+"""Governance action pages. Council members sign in a browser wallet, or bring signatures from elsewhere."""
 
 from typing import Annotated
 
@@ -6,10 +6,13 @@ from fastapi import Query
 from fastapi.responses import Response
 
 from collegium.common.web.errors import UnprocessableError
-from contracts.protocol.governance_actions import GovernanceActionFile
+from contracts.protocol.deployment import Deployment
+from contracts.protocol.governance_actions import CreateTask, GovernanceActionFile
 from orchestrator.dashboard.context import FormOutcome, PageContextDep, PageRouter
-from orchestrator.governance.council.routes import ActionInPath
+from orchestrator.dashboard.pages.tasks import load_spec_context
+from orchestrator.governance.council.routes import ActionInPath, ActionSignatureRequest
 from orchestrator.governance.council.service import GovernanceActionService, load_actions
+from orchestrator.options import AppOptions
 from orchestrator.reports.overview import find_unsigned_actions
 
 router = PageRouter("/council")
@@ -32,20 +35,39 @@ def show_actions(ctx: PageContextDep, before: Annotated[int, Query(ge=0, lt=1 <<
 
 @router.get("/{digest}", name="get_action")
 def show_action(digest: ActionInPath, ctx: PageContextDep) -> Response:
-    """Show a governance action, its signatures and instructions for signing it."""
+    """Show a governance action, its signatures and the ways to sign it."""
     action = ctx.services[GovernanceActionService].get(digest)
+    call = action.file.action.call
+    spec = load_spec_context(ctx, call.terms) if isinstance(call, CreateTask) else {"spec": None}
+    # The URL of any other chain is the hub's secret.
+    is_builtin = ctx.services[Deployment].has_builtin_chain
+    rpc_url = f"{ctx.services[AppOptions].public_url}/v1/rpc" if is_builtin else ""
     with ctx.read_consortium() as consortium:
-        return ctx.render("council/action", consortium=consortium, action=action)
+        return ctx.render("council/action", consortium=consortium, action=action, rpc_url=rpc_url, **spec)
+
+
+@router.post("/{digest}", name="sign_action")
+def sign(digest: ActionInPath, ctx: PageContextDep) -> Response:
+    """Add the signature that `wallet.js` got from a member's wallet."""
+
+    def add() -> FormOutcome:
+        request = ctx.parse_form(ActionSignatureRequest)
+        return ctx.services[GovernanceActionService].sign(digest, request.member, request.signature)
+
+    return ctx.handle_form("error", add, status=422)
 
 
 @router.get("/{digest}/action.json", name="get_action")
 def download_action(digest: ActionInPath, ctx: PageContextDep) -> Response:
     """Download the action file for `collegium council sign`."""
-    file = ctx.services[GovernanceActionService].get(digest).file.to_json()
-    return Response(
-        file,
-        headers={"Content-Disposition": 'attachment; filename="action.json"'},
-        media_type="application/json",
+    return _attach_json(ctx.services[GovernanceActionService].get(digest).file.to_json(), "action.json")
+
+
+@router.get("/{digest}/task.json", name="get_action_spec")
+def download_spec(digest: ActionInPath, ctx: PageContextDep) -> Response:
+    """Download the spec of the task that an action creates. Its SHA-256 is the digest that members sign."""
+    return _attach_json(
+        ctx.services[GovernanceActionService].load_spec(digest).canonical_bytes(), "task.json"
     )
 
 
@@ -71,3 +93,8 @@ def discard(digest: ActionInPath, ctx: PageContextDep) -> Response:
         return "/council"
 
     return ctx.confirm("discard", f"/council/{digest}", perform)
+
+
+def _attach_json(content: bytes, name: str) -> Response:
+    headers = {"Content-Disposition": f'attachment; filename="{name}"'}
+    return Response(content, headers=headers, media_type="application/json")

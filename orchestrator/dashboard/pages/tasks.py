@@ -10,6 +10,7 @@ from collegium.common.web.keyset import NEWEST
 from contracts.api.tasks import TaskResponse
 from contracts.errors import ProtocolError
 from contracts.protocol.governance_actions import Cancel, Pause, Unpause, WithholdPoints
+from contracts.protocol.terms import Terms
 from contracts.task import TaskSpec
 from contracts.task.data import example_parts
 from orchestrator.artifacts.checks import load_spec
@@ -170,7 +171,7 @@ def export_evidence(task: TaskInPath, ctx: PageContextDep) -> Response:
     return reports.export_evidence(task, ctx.request, ctx.services, ctx.session)
 
 
-def load_spec_context(ctx: PageContext, task: TaskResponse) -> dict[str, Any]:
+def load_spec_context(ctx: PageContext, task: TaskResponse | Terms) -> dict[str, Any]:
     """Load a task's spec and its example record, as the template variables `spec` and `example`.
 
     `spec` is None if the hub lacks a valid spec, as for a task that was created directly on chain.

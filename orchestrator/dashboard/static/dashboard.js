@@ -1,5 +1,5 @@
 // Progressive enhancements: live updates, local times, copy and print buttons.
-// Pages work without this file. Passkeys and charts have their own scripts.
+// Pages work without this file. Passkeys, wallets, uploads and charts have their own scripts.
 "use strict";
 (function () {
   const MIN_INTERVAL_MS = 1000; // minimum time between refreshes

@@ -57,6 +57,7 @@ error-bad_passkey = Der Passkey wurde nicht akzeptiert.
 error-bad_signature = Die Datei enthält eine Signatur, die von keinem Ratsmitglied stammt.
 error-invalid_draft = Die Aufgabe kann nicht angelegt werden.
 error-undescribed_task = Eine Aufgabe braucht einen Namen und einen Zweck.
+error-artifact_missing = Eine Datei, die die Aufgabe braucht, fehlt.
 error-invalid_terms = Prüfen Sie die Bedingungen.
 error-invalid_governance_action = Dies ist keine gültige Datei einer Governance-Aktion.
 error-other_action = Diese Datei gehört zu einer anderen Governance-Aktion.
@@ -115,6 +116,9 @@ confirm-explained-submit = Erklärung senden
 confirm-discard = Diese Governance-Aktion verwerfen?
 summary-confirm-discard = Der Hub löscht seine Kopie. Anderswo gespeicherte Signaturen bleiben gültig, bis die Aktion abläuft.
 confirm-discard-submit = Verwerfen
+confirm-remove-template = Die Vorlage { $name } entfernen?
+summary-confirm-remove-template = Daraus angelegte Aufgaben bleiben unverändert. Zahlen, die Verbünde dafür gemeldet haben, werden gelöscht.
+confirm-remove-template-submit = Entfernen
 confirm-check = Audit-Log erneut prüfen?
 summary-confirm-check = Der Hub prüft jeden Eintrag. Bei einem großen Log kann das einige Minuten dauern.
 confirm-check-submit = Prüfung starten
@@ -194,6 +198,7 @@ operation-report_aggregate = Aggregat gemeldet
 operation-create_grant = Zugriff auf Artefakte einer Runde gewährt
 operation-put_artifact = Artefakt hochgeladen
 operation-put_task_template = Aufgabenvorlage hinzugefügt
+operation-delete_task_template = Aufgabenvorlage entfernt
 operation-report_sites = Status der Kliniken gemeldet
 operation-report_egress = Ausgehende Daten gemeldet
 operation-publish_policy = Richtlinie veröffentlicht
@@ -469,7 +474,20 @@ view-task = Aufgabe ansehen
 view-network = Verbund ansehen
 discard = Verwerfen …
 how-to-sign = So wird signiert
-how-to-sign-hint = jedes Mitglied signiert auf dem eigenen Rechner mit dem eigenen Schlüssel
+how-to-sign-hint = der Hub hat nie den Schlüssel eines Mitglieds
+wallet-intro = Ihre Wallet zeigt in einem eigenen Fenster, was Sie signieren; der Hub kann es nicht verändern. Sie zeigt Adressen und Zahlen, aber keine Namen. Prüfen Sie dort:
+wallet-check-type = Verlangt wird eine Signatur vom Typ <code>{ $type }</code>. Lehnen Sie jede andere Anfrage und jede Transaktion ab.
+wallet-check-spec = <code>specDigest</code> steht für Name, Zweck und Einstellungen der Aufgabe. Der Wert muss der SHA-256 von { $file } sein, <code>{ $digest }</code>. Um sich auf keine Seite des Hubs zu verlassen, lesen Sie diese Datei und berechnen ihre Prüfsumme selbst. Die übrigen Werte sind die Bedingungen.
+wallet-check-keys = <code>node</code> und <code>signer</code> sind das Konto und der Signaturschlüssel, die Ihnen der Operator des Verbunds am Telefon vorliest.
+wallet-check-task = <code>task</code> ist { $n }, die Nummer dieser Aufgabe.
+wallet-sign = Mit Wallet signieren
+wallet-busy = Warten auf Ihre Wallet …
+wallet-missing = <strong>Dieser Browser hat keine Wallet.</strong> Installieren Sie eine, etwa MetaMask, oder signieren Sie mit einer Schlüsseldatei.
+wallet-account = <strong>Das Konto der Wallet ist kein Ratsmitglied oder hat bereits signiert.</strong> Verbinden Sie das Konto eines Mitglieds mit dieser Website und versuchen Sie es erneut.
+wallet-chain = <strong>Die Wallet konnte nicht zur Blockchain des Konsortiums wechseln.</strong> Fügen Sie der Wallet die Blockchain mit der ID { $chain } hinzu, oder signieren Sie mit einer Schlüsseldatei.
+wallet-refused = <strong>Die Anfrage wurde in der Wallet abgelehnt.</strong> Es wurde nichts signiert.
+wallet-failed = <strong>Die Wallet meldet einen Fehler.</strong> Es wurde nichts signiert.
+sign-with-key-file = Stattdessen mit einer Schlüsseldatei signieren
 sign-online = Online mit einem API-Token. Der Befehl zeigt die Aktion an und verlangt eine Bestätigung:
 sign-offline = Oder offline mit einer Datei, die auf beliebigem Weg übermittelt werden kann:
 download-action = Aktionsdatei herunterladen
@@ -546,6 +564,7 @@ total-effect = Gesamteffekt (Nats)
 download = Download
 download-adapter = Gewichte ({ $size })
 download-spec = Aufgabenspezifikation
+download-report = Bericht
 how-to-export = Laden Sie diese Dateien in einen Ordner und führen Sie diesen Befehl aus, um das Modell für andere Werkzeuge zu exportieren.
 metric = Metrik
 how-to-use = Laden Sie diese Dateien in einen Ordner und führen Sie diesen Befehl aus, um mit dem Modell zu chatten. <code>collegium export</code> exportiert es für andere Werkzeuge.
@@ -658,7 +677,7 @@ summary-enrolment-ended = <strong>Diese Mitgliedschaft ist beendet.</strong>
 invite-for = Einladung für { $name }
 summary-invite-created = <strong>Laden Sie die Einladung jetzt herunter. Sie wird nur einmal angezeigt.</strong> Übermitteln Sie sie auf vertraulichem Weg. Sie läuft am { $until } ab.
 download-invite = Einladung herunterladen
-invite-next-step = Der Operator des Verbunds führt diesen Befehl aus. Danach erscheint der Beitrittsantrag in Ihrer Übersicht.
+invite-next-step = Der Operator des Verbunds führt diesen Befehl aus, ein einzelnes Spital stattdessen <code>collegium node join</code>. Danach erscheint der Beitrittsantrag in Ihrer Übersicht.
 
 ## networks/invite.html
 
@@ -986,16 +1005,27 @@ approvals = Zustimmungen
 n-of = { $n } von { $total }
 n-required = { $n } erforderlich
 
+## tasks/upload.html
+
+upload-task = Fertige Aufgabe hochladen
+summary-upload = Wer eine Aufgabe verfasst, erstellt sie auf einem Rechner, der das Modell hat, mit <code>collegium submit task.toml --dry-run --out task</code>. Name, Zweck und Bedingungen wählen Sie im nächsten Schritt.
+upload-folder = Ordner der Aufgabe
+upload-folder-hint = Gesendet werden nur task.json, terms.json, der initiale Adapter und etwaige Prüfdatensätze. Hat die Aufgabe ein Plugin, legen Sie auch dessen Wheel in den Ordner.
+upload = Hochladen
+upload-busy = Wird hochgeladen …
+upload-no-spec = <strong>Dieser Ordner enthält keine task.json.</strong> Wählen Sie den Ordner einer fertigen Aufgabe.
+upload-failed = <strong>Das Hochladen ist fehlgeschlagen.</strong>
+
 ## tasks/new.html
 
 summary-draft = Benennen Sie die Aufgabe und legen Sie ihre Bedingungen fest. Das Training beginnt erst, wenn der Rat signiert hat und die Verbünde zugestimmt haben.
-summary-draft-no-template = <strong>Noch keine Aufgabenvorlagen.</strong> Fügen Sie eine von einem Rechner aus hinzu, der das Modell hat.
 starts-from = Diese Aufgabe baut auf einem früheren Modell auf. Jede Klinik muss dieses Modell akzeptieren, wenn sie der Aufgabe zustimmt.
 name-hint = Kleinbuchstaben, Ziffern und Bindestriche. Für alle sichtbar.
 purpose-hint = Jedes Spital liest ihn, bevor es entscheidet.
 task-template-hint = { $model }, mit { $size } trainierten Gewichten.
 template-selected = Ausgewählt
-template-settings-hint = Eine Vorlage legt das Modell, die Datensätze und die Trainingseinstellungen fest. Um sie zu ändern, bearbeiten Sie task.toml und fügen die Datei als Vorlage hinzu:
+template-settings-hint = Eine Vorlage legt das Modell, die Datensätze und die Trainingseinstellungen fest. Um sie zu ändern, laden Sie eine andere Aufgabe hoch.
+remove-template = Vorlage entfernen …
 available-data = Verfügbare Daten
 held-out = Validierung
 patients = Personen

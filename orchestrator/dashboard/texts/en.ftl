@@ -57,6 +57,7 @@ error-bad_passkey = The passkey was not accepted.
 error-bad_signature = The file contains a signature that is not from a council member.
 error-invalid_draft = The task cannot be created.
 error-undescribed_task = A task needs a name and a purpose.
+error-artifact_missing = A file that the task needs is missing.
 error-invalid_terms = Check the terms.
 error-invalid_governance_action = This is not a valid governance action file.
 error-other_action = This file belongs to a different governance action.
@@ -115,6 +116,9 @@ confirm-explained-submit = Submit explanation
 confirm-discard = Discard this governance action?
 summary-confirm-discard = The hub deletes its copy. Signatures stored elsewhere remain valid until the action expires.
 confirm-discard-submit = Discard
+confirm-remove-template = Remove the template { $name }?
+summary-confirm-remove-template = Tasks that were created from it are not affected. Any counts that networks have reported for it are deleted.
+confirm-remove-template-submit = Remove
 confirm-check = Verify the audit log again?
 summary-confirm-check = The hub verifies every entry. This can take a few minutes for a large log.
 confirm-check-submit = Start verification
@@ -194,6 +198,7 @@ operation-report_aggregate = Reported an aggregate
 operation-create_grant = Granted access to a round's artifacts
 operation-put_artifact = Uploaded an artifact
 operation-put_task_template = Added a task template
+operation-delete_task_template = Removed a task template
 operation-report_sites = Reported site status
 operation-report_egress = Reported data egress
 operation-publish_policy = Published a policy
@@ -469,7 +474,20 @@ view-task = View task
 view-network = View network
 discard = Discard …
 how-to-sign = How to sign
-how-to-sign-hint = each member signs on their own machine, with their own key
+how-to-sign-hint = the hub never holds a member's key
+wallet-intro = Your wallet shows what you sign in its own window, which the hub cannot change. It shows addresses and numbers, but no names. Check there:
+wallet-check-type = It asks for a signature of the type <code>{ $type }</code>. Refuse any other request, and any transaction.
+wallet-check-spec = <code>specDigest</code> stands for the task's name, purpose and settings. It must be the SHA-256 of { $file }, <code>{ $digest }</code>. To rely on no page of the hub, read that file and compute its checksum yourself. The other values are the terms.
+wallet-check-keys = <code>node</code> and <code>signer</code> are the account and the signing key that the network's operator reads out to you by phone.
+wallet-check-task = <code>task</code> is { $n }, the number of this task.
+wallet-sign = Sign with wallet
+wallet-busy = Waiting for your wallet …
+wallet-missing = <strong>This browser has no wallet.</strong> Install one, such as MetaMask, or sign with a key file.
+wallet-account = <strong>The wallet's account is not a council member, or has signed already.</strong> Connect a member's account to this site, and try again.
+wallet-chain = <strong>The wallet could not switch to the consortium's chain.</strong> Add the chain with the ID { $chain } to the wallet, or sign with a key file.
+wallet-refused = <strong>The request was refused in the wallet.</strong> Nothing was signed.
+wallet-failed = <strong>The wallet reported an error.</strong> Nothing was signed.
+sign-with-key-file = Sign with a key file instead
 sign-online = Online, with an API token. The command shows the action and asks for confirmation:
 sign-offline = Or offline, with a file that can be sent over any channel:
 download-action = Download action file
@@ -546,6 +564,7 @@ total-effect = Total effect (nats)
 download = Download
 download-adapter = Weights ({ $size })
 download-spec = Task spec
+download-report = Report
 how-to-export = Download these files into one folder and run this command to export the model for other tools.
 metric = Metric
 how-to-use = Download these files into one folder and run this command to chat with the model. Use <code>collegium export</code> to export it for other tools.
@@ -658,7 +677,7 @@ summary-enrolment-ended = <strong>This membership has ended.</strong>
 invite-for = Invite for { $name }
 summary-invite-created = <strong>Download the invite now. It is shown only once.</strong> Send it over a confidential channel. It expires on { $until }.
 download-invite = Download invite
-invite-next-step = The network's operator runs this command. The enrolment then appears on your overview.
+invite-next-step = The network's operator runs this command, and a single hospital <code>collegium node join</code> instead. The enrolment then appears on your overview.
 
 ## networks/invite.html
 
@@ -989,16 +1008,27 @@ approvals = Approvals
 n-of = { $n } of { $total }
 n-required = { $n } required
 
+## tasks/upload.html
+
+upload-task = Upload a built task
+summary-upload = A task's author builds it on a machine that has the model, with <code>collegium submit task.toml --dry-run --out task</code>. You choose its name, purpose and terms in the next step.
+upload-folder = The task's folder
+upload-folder-hint = Only task.json, terms.json, the initial adapter and any probe records are sent. If the task has a plugin, put its wheel into the folder too.
+upload = Upload
+upload-busy = Uploading …
+upload-no-spec = <strong>This folder has no task.json.</strong> Choose the folder of a built task.
+upload-failed = <strong>The upload failed.</strong>
+
 ## tasks/new.html
 
 summary-draft = Name the task and set its terms. Training starts only after the council has signed and the networks have approved.
-summary-draft-no-template = <strong>No task templates yet.</strong> Add one from a machine that has the model.
 starts-from = This task continues from an earlier model. Each hospital must accept that model when it approves the task.
 name-hint = Lowercase letters, digits and hyphens. Visible to everyone.
 purpose-hint = Each hospital reads it before it decides.
 task-template-hint = { $model }, with { $size } of trained weights.
 template-selected = Selected
-template-settings-hint = A template fixes the model, the records and the training settings. To change them, edit task.toml and add it as a template:
+template-settings-hint = A template fixes the model, the records and the training settings. To change them, upload another task.
+remove-template = Remove template …
 available-data = Available data
 held-out = Held out
 patients = Patients

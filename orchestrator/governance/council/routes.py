@@ -7,7 +7,6 @@ from typing import Annotated, Any, Literal
 from fastapi import APIRouter, Path, Query
 from pydantic import Field, TypeAdapter, field_validator
 
-from collegium.common.web.errors import NotFoundError
 from collegium.common.web.pagination import PagingDep
 from collegium.common.web.preconditions import ExpectedVersions
 from contracts.api.base import ListPage, Name
@@ -15,7 +14,6 @@ from contracts.api.council import CouncilResponse, GovernanceActionResponse
 from contracts.digests import Digest
 from contracts.protocol.governance_actions import (
     Cancel,
-    CreateTask,
     GovernanceActionFile,
     GovernanceCall,
     MemberSignature,
@@ -24,7 +22,6 @@ from contracts.protocol.governance_actions import (
 )
 from contracts.protocol.messages import Address
 from contracts.protocol.terms import Terms
-from orchestrator.artifacts.checks import load_spec
 from orchestrator.governance.council.service import GovernanceActionService, load_actions
 from orchestrator.web.authorization import AuthenticatedRoute, CurrentPrincipal
 from orchestrator.web.bodies import Body
@@ -96,10 +93,7 @@ def get_action(digest: ActionInPath, services: ServicesDep) -> GovernanceActionR
 @router.get("/governance-actions/{digest}/spec")
 def get_action_spec(digest: ActionInPath, services: ServicesDep) -> dict[str, Any]:
     """Get the spec of the task that an action creates. Compare its digest with the one in the terms."""
-    actions = services[GovernanceActionService]
-    if not isinstance(call := actions.get(digest).file.action.call, CreateTask):
-        raise NotFoundError("this action creates no task")
-    spec: dict[str, Any] = json.loads(load_spec(actions.artifacts, call.terms.spec_digest).canonical_bytes())
+    spec: dict[str, Any] = json.loads(services[GovernanceActionService].load_spec(digest).canonical_bytes())
     return spec
 
 

@@ -20,7 +20,8 @@ from contracts.protocol.governance_actions import (
     Unpause,
 )
 from contracts.protocol.terms import DAY_S, Terms
-from orchestrator.artifacts.checks import check_stored_task
+from contracts.task import TaskSpec
+from orchestrator.artifacts.checks import check_stored_task, load_spec
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import MAX_REVERTS, is_retry_due
@@ -84,6 +85,12 @@ class GovernanceActionService:
         """Return the governance action with this digest, or raise `NotFoundError`."""
         with self.database.read() as unit:
             return self._response(unit, digest)
+
+    def load_spec(self, digest: str) -> TaskSpec:
+        """Return the spec of the task that an action creates, or raise `NotFoundError`."""
+        if not isinstance(call := self.get(digest).file.action.call, CreateTask):
+            raise NotFoundError("this action creates no task")
+        return load_spec(self.artifacts, call.terms.spec_digest)
 
     def admit(self, call: Admit, name: str) -> GovernanceActionResponse:
         """Draft the admission of a node and set its display name."""

@@ -33,10 +33,11 @@ class InvalidDraftError(ProtocolError):
         super().__init__(sanitize_excerpt(f"{field}: {detail}"))
 
 
-def describe_template(template: TaskSpec) -> TaskTemplateResponse:
+def describe_template(template: TaskSpec, *, asks_for_counts: bool = True) -> TaskTemplateResponse:
     """Summarise the model and adapter of a spec that is a template for new tasks."""
     return TaskTemplateResponse(
         task_template=template.digest,
+        asks_for_counts=asks_for_counts,
         base_model=str(template.base_model.source),
         base_model_digest=template.base_model.digest,
         precision=template.base_model.precision,

@@ -1,6 +1,7 @@
 """Manages task templates and turns drafts into governance actions, without loading a model."""
 
 import logging
+from collections.abc import Mapping
 from dataclasses import dataclass
 
 from collegium.common.web.errors import (
@@ -58,8 +59,13 @@ class DraftService:
     artifacts: ArtifactStore
     actions: GovernanceActionService
 
-    def add_template(self, spec_digest: str) -> TaskTemplateResponse:
+    def add_template(self, spec_digest: str, *, asks_for_counts: bool = True) -> TaskTemplateResponse:
         """Offer a task spec from the artifact store as a template for new tasks, and return the template.
+
+        Args:
+            spec_digest: The spec's digest.
+            asks_for_counts: Whether hospitals are asked to count their records for it. If they already are,
+                False does not withdraw that request.
 
         Raises:
             UnprocessableError: The spec or its initial adapter is missing or invalid.
@@ -74,9 +80,10 @@ class DraftService:
                 >= MAX_TASK_TEMPLATES
             ):
                 raise ConflictError(f"the hub keeps {MAX_TASK_TEMPLATES} task templates; delete one first")
-            task_template = describe_template(spec)
-            unit[SpecRepository].upsert(spec_digest, spec).task_template = task_template.model_dump()
-        return task_template
+            note = unit[SpecRepository].upsert(spec_digest, spec)
+            if asks_for_counts or note.task_template is None:
+                note.task_template = describe_template(spec, asks_for_counts=asks_for_counts).model_dump()
+            return TaskTemplateResponse.model_validate(note.task_template)
 
     def delete_template(self, spec_digest: str) -> None:
         """Remove a task template, or raise `NotFoundError`. Tasks created from it are not affected."""
@@ -111,15 +118,16 @@ class DraftService:
             raise InvalidDraftError("task_template", "no template or task has this digest")
         return self._load_spec("task_template", spec_digest)
 
-    def suggest_task(self, spec_digest: str) -> TemplateTaskRequest:
-        """Return a request with a template's own purpose and terms.
+    def suggest_task(self, spec_digest: str, terms: Mapping[str, object]) -> TemplateTaskRequest:
+        """Return a request with a template's own name and purpose, and its default terms but for `terms`.
 
         Raises:
             InvalidDraftError: The template is unknown, or its spec is not stored.
+            InvalidTermsError: A term is unknown or invalid.
         """
         spec = self.load_source(spec_digest)
         with self.database.read() as unit:
-            return suggest_request(spec, spec.build_terms(), _list_task_names(unit))
+            return suggest_request(spec, spec.build_terms(**terms), _list_task_names(unit))
 
     def suggest_repetition(self, task: int) -> TemplateTaskRequest:
         """Return a request that repeats a task under a new name, and without a delayed start.
@@ -243,4 +251,4 @@ def index_new_specs(database: Database, artifacts: ArtifactStore) -> None:
             is_trained = bool(unit[ProjectionRepository].find_final_rounds(spec.initial_adapter_digest))
             if (spec.base_model.digest, spec.initial_adapter_digest) not in known and not is_trained:
                 # Otherwise hospitals would be asked for counts while the task awaits the council.
-                note.task_template = describe_template(spec).model_dump() | {"asks_for_counts": False}
+                note.task_template = describe_template(spec, asks_for_counts=False).model_dump()

@@ -428,6 +428,14 @@ def test_large_headers_and_bodies_do_not_reach_the_api(
     assert outside_client.post("/v1/tasks", content=bytes((1 << 20) + 1)).status_code == 413
 
 
+@pytest.mark.parametrize("path", ["/v1/artifacts/0x12", "/files/0x12"])
+def test_large_artifacts_reach_the_api_and_the_dashboard(
+    rig: FlowerRig, received_bodies: "queue.Queue[bytes]", path: str
+) -> None:
+    request = f"PUT {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {1 << 30}\r\n\r\n"
+    assert raw_response(rig, request).startswith(b"HTTP/1.1 200")
+
+
 def test_missing_nginx_error_says_what_to_install(rig: FlowerRig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shutil.which", lambda *_, **__: None)
     with pytest.raises(CommandError, match="apt-get install nginx-light"):

@@ -127,7 +127,7 @@ def test_an_empty_hub(scenario: Scenario, hub: Hub) -> None:
     hub.assert_get("/", "no-network", "no-waits")
     hub.assert_get("/networks", "networks-none")
     hub.assert_get("/tasks", "tasks-none")
-    hub.assert_get("/tasks/new", "draft-no-template")
+    hub.assert_get("/tasks/new", "upload")
     hub.assert_get("/models", "models-none")
     hub.assert_get("/council", "council-idle", contains=message("council-threshold", n=2, total=3))
     hub.assert_get("/ledger", "ledger-empty")

@@ -20,14 +20,19 @@ from contracts.api.lifecycle import AbsenceCause, DetailedWait, LifecycleState, 
 from contracts.digests import sha256_digest
 from contracts.protocol.governance_actions import Pause, Unpause
 from contracts.protocol.phase import Phase
+from contracts.protocol.signatures import derive_address
 from contracts.protocol.terms import DAY_S
 from orchestrator import dashboard
+from orchestrator.audit.queries import AuditRepository
+from orchestrator.audit.service import mask_digest
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.dashboard import assets
+from orchestrator.dashboard.html_route import MAX_FORM_BYTES
 from orchestrator.dashboard.pages.overview import stream_changes
 from orchestrator.dashboard.translator import LANGUAGES, TEXTS_FOLDER, get_translator, negotiate_language
 from orchestrator.database.tables import WarningRecord
 from orchestrator.events.feed import EventFeed
+from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.enrolment.tables import InviteRecord
 from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.tokens import TokenService
@@ -53,7 +58,7 @@ from tests.support.dashboard_scenario import (
 from tests.support.dashboard_showcase import PAGES, add_task_template, operator_principal, populate_showcase
 from tests.support.databases import statements
 from tests.support.memory_consortium import TASK, digest
-from tests.support.orchestrator_rig import INITIAL_ADAPTER, Network, task_spec
+from tests.support.orchestrator_rig import COUNCIL_KEYS, INITIAL_ADAPTER, Network, task_spec
 from tests.support.postgresql_pool import DatabasePool
 
 MAX_STATEMENTS = 15
@@ -361,6 +366,46 @@ def test_the_task_form_marks_an_invalid_field_and_keeps_the_input(
     drafted = browser.post("/tasks/new", data=good, follow_redirects=False).headers["location"]
     terms = browser.get(f"{drafted}/action.json").json()["action"]["call"]["terms"]
     assert (terms["rounds"], terms["min_improvement_micronats"]) == (9, 250_000)
+
+
+def test_an_upload_is_streamed_verified_and_only_an_admins(scenario: Scenario, browser: TestClient) -> None:
+    data = b"&" * 2 * MAX_FORM_BYTES
+    path = f"/files/{sha256_digest(data)}"
+    operator = signed_in_client(scenario, create_test_app(scenario), "operator", BIRS)
+    assert operator.put(path, content=data).status_code == 403
+    assert browser.put(path, content=data, headers={"origin": "http://evil.test"}).status_code == 403
+    assert browser.put(path, content=data[1:]).status_code == 422
+    assert browser.put(path, content=data).status_code == 204
+    with scenario.database.read() as unit:
+        assert unit[AuditRepository].has_entry("put_artifact", mask_digest(sha256_digest(data)))
+
+
+def test_an_uploaded_task_with_bad_terms_becomes_no_template(scenario: Scenario, browser: TestClient) -> None:
+    spec = task_spec()
+    for data in (spec.canonical_bytes(), INITIAL_ADAPTER):
+        browser.put(f"/files/{sha256_digest(data)}", content=data)
+    for terms in ("{", "[]", '{"rounds": 0}', '{"steps": 1}'):
+        refused = browser.post("/tasks/upload", data={"spec": spec.digest, "terms": terms})
+        assert (refused.status_code, 'id="problem"' in refused.text) == (422, True), terms
+    assert browser.get("/tasks/new").url.path == "/tasks/upload"
+    assert browser.post("/tasks/upload", data={"spec": spec.digest}).url.path == "/tasks/new"
+    assert browser.get("/tasks/new?term=rounds=0").status_code == 422
+
+
+def test_a_wallets_signature_must_be_a_members_and_come_from_the_hubs_own_page(scenario: Scenario) -> None:
+    scenario.set_up_task()
+    app = create_test_app(scenario)
+    actions, browser = app.state.services[GovernanceActionService], signed_in_client(scenario, app, "auditor")
+    drafted = actions.draft_action(Pause(task=TASK))
+    path, (member, other) = f"/council/{drafted.action}", map(derive_address, COUNCIL_KEYS[:2])
+    form = {"member": member.lower(), "signature": drafted.file.signed(COUNCIL_KEYS[0]).signatures[member]}
+    assert 'data-rpc-url=""' in browser.get(path).text, "only the built-in chain's URL is public"
+    assert browser.post(path, data=form, headers={"origin": "http://evil.test"}).status_code == 403
+    for change in ({"member": other}, {"member": BIRS}, {"signature": "0x1"}):
+        assert browser.post(path, data=form | change).status_code == 422, change
+    assert actions.get(drafted.action).signed == ()
+    assert browser.post(path, data=form).url.path == path
+    assert actions.get(drafted.action).signed == (member,)
 
 
 @pytest.mark.parametrize(

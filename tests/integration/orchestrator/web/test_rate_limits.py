@@ -421,7 +421,7 @@ def test_large_response_is_sent_in_chunks() -> None:
         raise AssertionError
 
     scope = {"type": "http", "path": "/static/echarts.js"}
-    asyncio.run(TimeoutMiddleware(response, streamed_prefix="/v1/artifacts")(scope, receive, send))
+    asyncio.run(TimeoutMiddleware(response, streamed_prefixes=("/v1/artifacts",))(scope, receive, send))
     bodies = sent[1:]
     assert b"".join(each["body"] for each in bodies) == whole
     assert max(len(each["body"]) for each in bodies) <= CHUNK_BYTES
