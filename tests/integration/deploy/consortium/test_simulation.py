@@ -6,6 +6,7 @@ import math
 import random
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pandas as pd
 import pytest
@@ -66,6 +67,20 @@ def test_from_a_data_frame_to_a_comparison_with_baselines(task: collegium.Task) 
     assert not run.relaxed_rules
     assert read_rows(run.folder / "networks/north/north/state"), "the hospital logged what it sent"
     assert not list(run.folder.rglob("train.jsonl"))
+
+
+def test_a_deployed_simulation_gives_a_draft_the_name_and_purpose_that_a_hub_needs(
+    task: collegium.Task, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    deploy = Mock(side_effect=InterruptedError)
+    monkeypatch.setattr("deploy.consortium.deployed.consortium.deploy_consortium", deploy)
+    with pytest.raises(InterruptedError):
+        collegium.simulate(task, ROWS, deployed=True)
+    submitted = deploy.call_args.args[0].task.spec
+    assert [(each.has_name, each.has_purpose) for each in (task.spec, submitted)] == [
+        (False, False),
+        (True, True),
+    ]
 
 
 def test_the_learning_curve_has_each_rounds_own_model(task: collegium.Task) -> None:
