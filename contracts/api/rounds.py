@@ -152,23 +152,14 @@ class RoundResponse(ResponseModel):
     @property
     def waiting_for(self) -> tuple[str, ...]:
         """Nodes that have not yet submitted their message for the current phase, in draw order."""
-        committed = {vote.node for vote in self.votes if vote.committed}
-        match self.phase:
-            case Phase.TRAINING:
-                expected, submitted = self.proposers, set(self.sealed)
-            case Phase.OPENING:
-                expected = tuple(node for node in self.proposers if node in self.sealed)
-                submitted = {proposal.node for proposal in self.proposals}
-            case Phase.COMMITTING:
-                expected, submitted = self.voters, committed
-            case Phase.REVEALING:
-                expected = tuple(node for node in self.voters if node in committed)
-                submitted = {vote.node for vote in self.votes if vote.revealed}
-            case Phase.ATTESTING:
-                expected, submitted = self.voters, {vote.node for vote in self.attestations}
-            case _:
-                return ()
-        return tuple(node for node in expected if node not in submitted)
+        senders = {
+            Phase.TRAINING: list(self.sealed),
+            Phase.OPENING: [each.node for each in self.proposals],
+            Phase.COMMITTING: [each.node for each in self.votes if each.committed],
+            Phase.REVEALING: [each.node for each in self.votes if each.revealed],
+            Phase.ATTESTING: [each.node for each in self.attestations],
+        }
+        return self.phase.list_awaited(self.proposers, self.voters, senders.__getitem__)
 
 
 class CommentResponse(ResponseModel):

@@ -1,5 +1,6 @@
 """The states of a round."""
 
+from collections.abc import Callable, Collection, Sequence
 from enum import IntEnum
 
 
@@ -26,3 +27,24 @@ class Phase(IntEnum):
     def closed(self) -> bool:
         """Whether the round is over."""
         return self >= Phase.FINAL
+
+    def list_awaited(
+        self,
+        proposers: Sequence[str],
+        voters: Sequence[str],
+        list_senders: Callable[["Phase"], Collection[str]],
+    ) -> tuple[str, ...]:
+        """Return the nodes that still owe their message for this phase, in draw order.
+
+        Args:
+            proposers: The round's proposers, in draw order.
+            voters: Its voters, in draw order.
+            list_senders: Returns the nodes whose message for a phase from Training to Attesting is on chain.
+        """
+        if not Phase.TRAINING <= self <= Phase.ATTESTING:
+            return ()
+        drawn = proposers if self <= Phase.OPENING else voters
+        # Only a node that sealed can open, and only one that committed can reveal.
+        asked = list_senders(Phase(self - 1)) if self in (Phase.OPENING, Phase.REVEALING) else drawn
+        owing = set(asked).difference(list_senders(self))
+        return tuple(node for node in drawn if node in owing)

@@ -169,12 +169,7 @@ class RoundView:
     @property
     def awaited(self) -> tuple[str, ...]:
         """The nodes whose message the current phase still lacks, sorted by address."""
-        if not Phase.TRAINING <= self.phase <= Phase.ATTESTING:
-            return ()
-        expected = list(self.proposers if self.phase is Phase.TRAINING else self.voters)
-        if self.phase in (Phase.OPENING, Phase.REVEALING):
-            expected = self.list_senders(Phase(self.phase - 1))
-        return sort_addresses({*expected} - {*self.list_senders(self.phase)})
+        return sort_addresses(self.phase.list_awaited(self.proposers, self.voters, self.list_senders))
 
 
 class SeedStatus(IntEnum):

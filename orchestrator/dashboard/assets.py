@@ -14,7 +14,6 @@ MODULES_FOLDER = Path(__file__).with_name("node_modules")
 VENDOR_FILES = {
     "tabler.css": "@tabler/core/dist/css/tabler.min.css",
     "idiomorph.js": "idiomorph/dist/idiomorph.min.js",
-    "echarts.js": "echarts/dist/echarts.min.js",
     "webauthn.js": "@simplewebauthn/browser/dist/bundle/index.umd.min.js",
 }
 """Third-party libraries: served name to path below `node_modules`, which `npm ci` creates."""

@@ -2,17 +2,22 @@
 
 from functools import cache
 from pathlib import Path
+from typing import get_args
 
 from fastapi.responses import HTMLResponse
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from starlette.requests import Request
 
+from collegium.study.plots import Axis
 from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE
 from contracts.protocol.settlement import compute_payout, count_tolerated_dishonest
 from contracts.task.proposal import get_proposal_format
 from contracts.task.tags import get_tags
 from orchestrator.dashboard.assets import asset_url
 from orchestrator.dashboard.translator import Language, Translator, get_translator, negotiate_language
+from orchestrator.reports.federation import Activity
+from orchestrator.reports.learning_curve import build_probe_curve
+from orchestrator.rounds.rules import explain_failure
 
 
 def get_request_translator(request: Request) -> Translator:
@@ -46,6 +51,10 @@ def _environment(language: Language) -> Environment:
     )
     environment.globals.update(
         get_tags=get_tags,
+        explain_failure=explain_failure,
+        build_probe_curve=build_probe_curve,
+        Axis=Axis,
+        ACTIVITIES=get_args(Activity),
         count_tolerated_dishonest=count_tolerated_dishonest,
         t=get_translator(language),
         asset=asset_url,

@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 
 from contracts.api.models import CardLimitation, ModelCardResponse
+from contracts.task.probes import NO_SCORES_NOTICE
 
 LIMITS: dict[CardLimitation, str] = {
     "reports_unchecked": "Training and validation metrics are self-reported and cannot be verified.",
@@ -11,6 +12,7 @@ LIMITS: dict[CardLimitation, str] = {
     "no_differential_privacy": "The task has no differential privacy, so the model may reveal records.",
     "aggregates_unchecked": "The hub has not recomputed every round of this model. Check it with "
     "`collegium verify`.",
+    "not_scored": NO_SCORES_NOTICE,
     "reports_missing": "The last report of a network that trained this model cannot be read.",
     "not_validated": "No network has validated this model on its test patients.",
 }
@@ -30,6 +32,7 @@ def render_markdown(card: ModelCardResponse) -> str:
         ("task spec", card.spec_digest),
         ("strata", card.strata),
         ("aggregation", card.rule),
+        *([("on the probe records", card.probe_metric)] if card.probe_metric else []),
     )
     lineage = ((each.round, each.digest, each.proposed, each.accepted) for each in card.lineage)
     contributions = (
@@ -44,7 +47,7 @@ def render_markdown(card: ModelCardResponse) -> str:
         (
             each.node_name or each.node,
             reported.sites,
-            reported.records or "not reported",
+            reported.records or ("withheld for privacy" if card.privacy else "not reported"),
             _number(reported.first_loss_nats),
             _number(reported.last_loss_nats),
         )
@@ -78,9 +81,9 @@ def _validation(card: ModelCardResponse) -> str:
     if (summary := card.model.validation) is None:
         return "None."
     cohort = f"{summary.patients} test patients at {summary.sites} hospital(s)"
+    cohort += ", with privacy noise" if card.privacy else ""
     if (metric := summary.metric) is None:
         return f"Too few patients or events for a metric: {cohort}."
-    cohort += ", with privacy noise" if metric.has_noise else ""
     return (
         f"{metric.name} {metric.value:.3f} (95 % interval {metric.low:.3f} to {metric.high:.3f}), {cohort}."
     )

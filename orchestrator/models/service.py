@@ -88,6 +88,7 @@ def build_model_card(
         "no_clinical_validation": True,
         "aggregates_unchecked": bool(unit[AggregateRepository].list_unchecked(ancestors)),
         "no_differential_privacy": not spec.has_noisy_updates,
+        "not_scored": not spec.has_scores,
         "reports_missing": any(each.rounds_accepted and each.report is None for each in networks),
         "not_validated": model.validation is None,
     }
@@ -125,6 +126,9 @@ def build_model_card(
             for proposal in each.accepted
         ),
         networks=networks,
+        probe_metric=unit[AggregateRepository].load_probe_metrics(state.task).get(state.round)
+        if spec.probes
+        else None,
         privacy=None
         if spec.privacy is None
         else Privacy(**spec.privacy.model_dump(include={*Privacy.model_fields})),

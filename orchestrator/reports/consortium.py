@@ -5,7 +5,7 @@ from functools import cached_property
 from collegium.common.web.errors import NotFoundError
 from contracts.api.lifecycle import EXPECTED_CAUSES, DetailedWait, TaskStatus
 from contracts.api.models import MetricResponse
-from contracts.api.nodes import NodeResponse
+from contracts.api.nodes import NetworkStatusResponse, NodeResponse
 from contracts.api.rounds import RoundResponse
 from contracts.api.tasks import TaskResponse
 from contracts.protocol.governance_actions import GovernanceCall
@@ -16,12 +16,15 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import RoundState, TaskState
 from orchestrator.common.clock import WallClock
 from orchestrator.database import UnitOfWork
+from orchestrator.governance.members.status import load_statuses
 from orchestrator.models.queries import ValidationRepository
 from orchestrator.rounds.responses import build_round_response
 from orchestrator.tasks.lifecycle import build_status, build_wait, list_waits, load_stored_waits
 from orchestrator.tasks.queries import SpecRepository
 from orchestrator.tasks.responses import build_task_responses
 from orchestrator.tasks.tables import WaitRecord
+from orchestrator.web.access.permissions import may
+from orchestrator.web.access.principal import Principal
 
 
 class ConsortiumView:
@@ -41,6 +44,7 @@ class ConsortiumView:
         self.chain.preload()
         unit[NameRepository].preload()
         unit[SpecRepository].enable_cache()
+        self._statuses: dict[str | None, dict[str, NetworkStatusResponse]] = {}
 
     @cached_property
     def _names(self) -> dict[str, str]:
@@ -77,6 +81,14 @@ class ConsortiumView:
             for each in self.chain.nodes()
         )
         return {each.node: each for each in sorted(views, key=lambda view: str(view.name).lower())}
+
+    def load_statuses(self, reader: Principal) -> dict[str, NetworkStatusResponse]:
+        """Return the networks' last status reports that a caller may see, keyed by node address."""
+        if not may(reader, "list_sites"):
+            return {}
+        if reader.node not in self._statuses:
+            self._statuses[reader.node] = load_statuses(self.unit, reader.node)
+        return self._statuses[reader.node]
 
     @cached_property
     def tasks(self) -> dict[int, TaskResponse]:
@@ -141,6 +153,13 @@ class ConsortiumView:
             for each in self.nodes.values()
             if each.admitted and (not task.requested_nodes or each.node in wanted)
         ]
+
+    def rank_networks(self, task: TaskResponse) -> list[NodeResponse]:
+        """Return the networks that take part in a task or have points in it, most points first."""
+        found = (
+            each for each in self.nodes.values() if each.node in task.approved or each.group in task.points
+        )
+        return sorted(found, key=lambda each: -task.points.get(each.group, 0))
 
     def count_requested_seats(self, task: TaskResponse) -> int:
         """Return how many seats a task has if all of its `requested_networks` take part."""

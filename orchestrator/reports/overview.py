@@ -17,7 +17,6 @@ from orchestrator.database.tables import WarningRecord
 from orchestrator.governance.council.queries import GovernanceActionRepository
 from orchestrator.governance.council.rules import filter_member_signatures
 from orchestrator.governance.enrolment.tables import EnrolmentRecord
-from orchestrator.governance.members.status import load_statuses
 from orchestrator.governance.members.tables import Withdrawal
 from orchestrator.reports.consortium import ConsortiumView
 from orchestrator.rounds.aggregates import list_forged_rounds
@@ -33,6 +32,7 @@ SILENT_NETWORK_S = 20 * 60
 """Four missed status reports: a node sends one every five minutes."""
 CERTIFICATE_NOTICE_S = 30 * DAY_S
 _MAX_FAULTS = _MAX_ACTIONS = 100
+_DELIBERATE = ("paused", "policy_refused")
 _REQUIRED_PERMISSIONS: dict[str, str] = {
     "enrolment": "list_enrolments",
     "withdrawal": "list_withdrawals",
@@ -46,10 +46,9 @@ def build_overview(consortium: ConsortiumView, reader: Principal) -> OverviewRes
     An operator gets the decisions that its network has to make; other callers get those for admins.
     """
     stored, decided = _load_stored(consortium, reader)
-    statuses = load_statuses(consortium.unit, reader.node) if may(reader, "list_sites") else {}
     networks = [
         each
-        for node, status in statuses.items()
+        for node, status in consortium.load_statuses(reader).items()
         if node in consortium.nodes and consortium.nodes[node].admitted
         for each in find_network_problems(node, status, consortium.now_unix_s)
     ]
@@ -81,7 +80,8 @@ def build_overview(consortium: ConsortiumView, reader: Principal) -> OverviewRes
 def find_network_problems(node: str, status: NetworkStatusResponse, now_unix_s: int) -> list[DetailedWait]:
     """Return a network's problems (lost contact, its sites', certificate expiry), most severe first.
 
-    If the network has stopped reporting, its site status is stale and only that is returned.
+    If the network has stopped reporting, its site status is stale and only that is returned. A hospital that
+    has paused or refused has made a decision, which is no problem.
 
     Args:
         node: The network's node address.
@@ -89,14 +89,14 @@ def find_network_problems(node: str, status: NetworkStatusResponse, now_unix_s: 
         now_unix_s: Current time.
     """
     contact_unix_s, expires_unix_s = status.last_contact_unix_s, status.certificate_expires_unix_s
-    if contact_unix_s is not None and now_unix_s > contact_unix_s + SILENT_NETWORK_S:
-        return [DetailedWait(party="network", cause="silent", node=node, since_unix_s=contact_unix_s)]
+    if is_silent(status, now_unix_s):
+        return [DetailedWait(party="network", cause="silent", node=node, since_unix_s=contact_unix_s or 0)]
     found = [
         DetailedWait(
             party="hospital", name=site.name, cause=site.problem, node=node, since_unix_s=site.since_unix_s
         )
         for site in status.sites
-        if site.problem is not None
+        if site.problem is not None and site.problem not in _DELIBERATE
     ]
     if expires_unix_s is not None and expires_unix_s < now_unix_s + CERTIFICATE_NOTICE_S:
         found.append(
@@ -105,6 +105,13 @@ def find_network_problems(node: str, status: NetworkStatusResponse, now_unix_s: 
             )
         )
     return found
+
+
+def is_silent(status: NetworkStatusResponse, now_unix_s: int) -> bool:
+    """Return whether a network has stopped reporting."""
+    return (
+        status.last_contact_unix_s is not None and now_unix_s > status.last_contact_unix_s + SILENT_NETWORK_S
+    )
 
 
 def find_unsigned_actions(consortium: ConsortiumView) -> Iterator[DetailedWait]:
@@ -168,11 +175,13 @@ def _find_requests(consortium: ConsortiumView, node: str, decided: set[int]) -> 
 
 
 def _find_idle_tasks(consortium: ConsortiumView) -> Iterator[DetailedWait]:
-    """Yield the tasks that are paused, or that too few networks have approved."""
+    """Yield the tasks that are paused, or for which too few networks are left that could approve."""
     for task in _list_ongoing(consortium):
         if task.status == "paused":
             yield DetailedWait(party="council", cause="paused", task=task.task)
-        elif not task.forged_round and consortium.lacks_approvals(task):
+        elif consortium.lacks_approvals(task) and any(
+            each.cause == "too_few_networks" for each in consortium.blocking_waits(task)
+        ):
             yield DetailedWait(
                 party="council",
                 cause="too_few_approvals",

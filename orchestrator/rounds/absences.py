@@ -69,7 +69,7 @@ def _build_phase_absences(
     state: RoundState, phase: Phase, notes: Iterable[AbsenceNote]
 ) -> Iterable[DetailedWait]:
     notes_by_node = {note.node: note for note in notes if (note.round, note.phase) == (state.round, phase)}
-    is_over = _is_over(state, phase)
+    is_over = state.has_ended(phase)
     for node in state.missing(phase):
         note = notes_by_node.get(node)
         if is_over or (note is not None and note.reason != "no_reply"):
@@ -84,10 +84,3 @@ def _build_phase_absences(
             )
             advice = _ADVICE.get(note.reason, _CHECK_STATUS) if note else _CHECK_STATUS
             yield wait.model_copy(update={"detail": f"{wait.describe().capitalize()}. {advice}"})
-
-
-def _is_over(state: RoundState, phase: Phase) -> bool:
-    """Return whether the phase has ended. A phase cut short by an abort does not count."""
-    if phase < state.last_open_phase or phase in state.ended_early:
-        return True
-    return state.phase.closed and state.phases[-1].started_unix_s > state.phases[-2].deadline_unix_s

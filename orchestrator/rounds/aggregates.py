@@ -15,7 +15,7 @@ from contracts.api.rounds import ProbeMetric
 from orchestrator.chain.projection.document_kinds import Label
 from orchestrator.chain.projection.documents import DocumentStore
 from orchestrator.chain.projection.lookups import require_task
-from orchestrator.chain.projection.state import RoundState, build_state_key
+from orchestrator.chain.projection.state import RoundState, build_key, build_state_key
 from orchestrator.chain.projection.tables import LABELS
 from orchestrator.common.clock import WallClock
 from orchestrator.database import Database, Repository, UnitOfWork
@@ -57,13 +57,17 @@ class AggregateRepository(Repository):
         """Return whether a coordinator has reported an aggregate with this digest."""
         return self._session.scalar(select(AggregateRecord.key).filter_by(digest=digest).limit(1)) is not None
 
-    def load_probe_metrics(self, states: Sequence[RoundState]) -> dict[int, ProbeMetric]:
-        """Return, by round, the metric that voters reported for each final round's model."""
-        by_key = {build_state_key(each): each for each in states}
+    def load_probe_metrics(self, task: int) -> dict[int, ProbeMetric]:
+        """Return, by round, the metric that voters reported for each of a task's final models."""
+        query = (
+            select(AggregateRecord.key, AggregateRecord.probe_metric)
+            .join(LABELS, (LABELS.c.key == AggregateRecord.key) & (LABELS.c.value == AggregateRecord.digest))
+            .where(LABELS.c.label == Label.MODEL, AggregateRecord.probe_metric.is_not(None))
+            .where(AggregateRecord.key.between(build_key(task, 0), build_key(task + 1)))
+        )
         return {
-            by_key[each.key].round: ProbeMetric.model_validate(each.probe_metric)
-            for each in self._session.scalars(select(AggregateRecord).where(AggregateRecord.key.in_(by_key)))
-            if each.probe_metric and each.digest == by_key[each.key].aggregate_digest
+            int(key.rpartition("/")[2]): ProbeMetric.model_validate(metric)
+            for key, metric in self._session.execute(query)
         }
 
     def list_unchecked(self, states: Sequence[RoundState]) -> list[int]:

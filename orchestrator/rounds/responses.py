@@ -28,7 +28,7 @@ def build_round_responses(
         return ()
     now_unix_s = chain_time_unix_s(unit, clock)
     gas = unit[OutboxRepository].gas_by_round(states[0].task, states[0].round, states[-1].round)
-    metrics = unit[AggregateRepository].load_probe_metrics(states)
+    metrics = unit[AggregateRepository].load_probe_metrics(states[0].task)
     return tuple(
         build_round_response(unit, state, gas.get(state.round, {}), now_unix_s, metrics.get(state.round))
         for state in states

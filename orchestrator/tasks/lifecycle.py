@@ -104,7 +104,7 @@ def list_waits(
         return []
     waits, since_unix_s = list(stored), now_unix_s
     if open_round is not None:
-        since_unix_s, missing = open_round.phases[-1].started_unix_s, list_awaited(open_round)
+        since_unix_s, missing = open_round.phases[-1].started_unix_s, open_round.awaited
         # A network may have submitted since the worker last looked.
         waits = [each for each in waits if not each.node or each.node in missing]
         blocked = {each.node for each in waits}
@@ -115,11 +115,6 @@ def list_waits(
         ]
     is_drawing = open_round is not None and open_round.phase is Phase.REQUESTED
     return waits or [WaitRecord(task.task, "chain" if is_drawing else "hub", "", "working", since_unix_s)]
-
-
-def list_awaited(state: RoundState) -> tuple[str, ...]:
-    """Return the nodes whose message the current phase of an open round still needs."""
-    return () if state.phase is Phase.REQUESTED else state.missing(state.phase)
 
 
 def build_wait(record: WaitRecord, names: Mapping[str, str]) -> Wait:

@@ -19,7 +19,7 @@ from orchestrator.database import Database, UnitOfWork
 from orchestrator.governance.members.tables import Contact
 from orchestrator.rounds.aggregates import AggregateRepository
 from orchestrator.rounds.tables import AbsenceNote
-from orchestrator.tasks.lifecycle import list_awaited, load_reports
+from orchestrator.tasks.lifecycle import load_reports
 from orchestrator.worker.reconciler.rules import PlannedCall
 from orchestrator.worker.reconciler.service import queue_call
 from orchestrator.worker.waits import HOSPITAL_PHASES, RoundPrerequisites, find_reported_cause
@@ -106,7 +106,7 @@ class AbsenteeTracker:
                     yield state
 
     def _end_phase(self, state: RoundState, now_unix_s: int) -> None:
-        awaited = list_awaited(state)
+        awaited = state.awaited
         with self.database.write() as unit:
             queue_call(unit, _plan(state), now_unix_s)
             # The phase may end before the coordinator's first report.
@@ -159,7 +159,7 @@ def _awaits_only_absent(state: RoundState, absences: Mapping[str, _Absence], now
         if state.phase in HOSPITAL_PHASES or each.reason == "not_connected"
     }
     # The hub opens the proposals itself.
-    awaited = () if state.phase is Phase.OPENING else list_awaited(state)
+    awaited = () if state.phase is Phase.OPENING else state.awaited
     return bool(awaited) and absent.issuperset(awaited)
 
 

@@ -32,7 +32,7 @@ from orchestrator.events.rules import Announcement
 from orchestrator.rounds.absences import load_absence_notes
 from orchestrator.rounds.aggregates import AggregateRepository
 from orchestrator.rounds.flower.tables import list_round_runs
-from orchestrator.tasks.lifecycle import build_wait, list_awaited, list_undecided, load_parts, load_reports
+from orchestrator.tasks.lifecycle import build_wait, list_undecided, load_parts, load_reports
 from orchestrator.tasks.tables import WaitRecord
 
 INTERVAL_S = 2
@@ -152,7 +152,7 @@ class WaitTracker:
             state = rounds.get(task.task)
             found = [_Found("chain", "not_connected")] if is_chain_down else []
             found += _find_waits(unit, task, state, readiness, seats.get(task.task), now_unix_s)
-            is_networks_turn = state and list_awaited(state) and now_unix_s <= state.deadline_unix_s
+            is_networks_turn = state and state.awaited and now_unix_s <= state.deadline_unix_s
             if is_chain_down or is_networks_turn or (found and state is None):
                 self._idle.pop(task.task, None)
             else:
@@ -211,7 +211,7 @@ def _find_round_waits(
     unit: UnitOfWork, task: TaskState, state: RoundState, readiness: RoundPrerequisites
 ) -> Iterator[_Found]:
     """Yield why the networks that the current phase waits for are not working."""
-    if not (awaited := list_awaited(state)):
+    if not (awaited := state.awaited):
         return
     runs = list_round_runs(unit, state.task, state.round)
     ended = [run for run in runs if run.status != "submitting"]

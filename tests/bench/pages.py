@@ -31,7 +31,7 @@ from tests.support.orchestrator_rig import Network
 NETWORKS, ROUNDS, AUDIT_ROWS = (10, 6, 100) if TINY else (40, 200, 100_000)
 PROPOSERS, VOTERS = 4, 8
 REQUESTS = 1 if TINY else 9
-MAX_STATEMENTS, MAX_MS = 15, 100
+MAX_STATEMENTS, MAX_MS = 22, 100
 AT_SCALE = (
     ShowcasePage("newest model", f"/models/{digest(f'aggregate {ROUNDS}')}"),
     ShowcasePage("newest round", f"/tasks/1/rounds/{ROUNDS}"),

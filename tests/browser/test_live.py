@@ -53,20 +53,16 @@ def test_only_what_has_changed_is_touched(scenario: Scenario, hub: Hub, tabs: Ta
     with served(hub.app, hub.port):
         go_live(page, "/tasks/1")
         page.get_by_text("Technical details").press("Enter")
-        kept = "[document.querySelector('h1'), document.querySelector('canvas'), document.activeElement]"
+        kept = "[document.querySelector('h1'), document.querySelector('polyline'), document.activeElement]"
         page.evaluate(f"void (window.kept = {kept})")
         scenario.play_round()
         scenario.request()
-        expect(page.locator(".lead")).to_contain_text(
-            message("summary-task-loss", change="−0.875") + " Round 3 of 3"
-        )
+        expect(page.locator(".lead")).to_contain_text(message("summary-task-round", n=3, total=3))
         assert (
             page.evaluate(f"{kept}.map((each, place) => each !== null && each === kept[place])") == [True] * 3
         )
         expect(page.get_by_text("Terms digest")).to_be_visible()
-        loss = page.get_by_role("img", name=message("summary-task-loss", change="−0.875"))
-        plotted = loss.evaluate("chart => echarts.getInstanceByDom(chart).getOption().series[0].data")
-        assert plotted == [0, -0.7, -0.875]
+        expect(page.locator("#quality [data-point]")).to_have_count(3)
 
 
 def test_a_lost_connection_is_said_and_what_was_missed_arrives(

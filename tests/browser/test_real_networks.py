@@ -75,7 +75,7 @@ def test_a_visitor_follows_the_one_link_and_is_told_what_goes_on(run: Run, tabs:
     read_until(run.output, "Ctrl-C")
     expect_text(page, message("summary-no-waits"))
     follow(page, "last-letter")
-    expect(page.locator("[data-summary=summary-task-loss]")).to_be_visible()
+    expect(page.locator("[data-summary=summary-quality]")).to_be_visible()
     follow(page, "Round 1")
     expect(page.locator("[data-summary=summary-round-proposals]")).to_be_visible()
     follow(page, "Networks", NETWORK_NAMES[0])

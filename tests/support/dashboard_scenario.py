@@ -15,6 +15,7 @@ from fastapi.testclient import TestClient
 from contracts.adapter.manifest import Manifest
 from contracts.api.identity import Role
 from contracts.api.ledger import IntentStatus
+from contracts.api.lineage import hash_aggregate_inputs
 from contracts.digests import sha256_digest
 from contracts.protocol import settlement
 from contracts.protocol.messages import ZERO_ADDRESS
@@ -25,11 +26,14 @@ from orchestrator.app import create_app
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.ports import Advance, Call, RelayCommit, RelayProposal
+from orchestrator.chain.projection.lookups import require_round
 from orchestrator.chain.projection.names import NameRepository
+from orchestrator.chain.projection.state import build_state_key
 from orchestrator.dashboard.translator import get_translator
 from orchestrator.identity.sessions import SESSION_S, SessionService
 from orchestrator.models.validation import ValidationService
 from orchestrator.options import AppOptions
+from orchestrator.rounds.tables import AggregateRecord
 from orchestrator.tasks.queries import SpecRepository
 from orchestrator.web.access.api_limits import Limits
 from orchestrator.web.access.principal import Principal
@@ -121,7 +125,9 @@ class Scenario(MemoryConsortium):
             key = f"call {self.chain.head().number}"
             with self.database.write() as unit:
                 intent = unit[OutboxRepository].add(key, call, self.round_number, self.time_unix_s)
-                mined = replace(intent, status=IntentStatus.MINED, gas_used=_GAS[type(call)])
+                mined = replace(
+                    intent, status=IntentStatus.MINED, gas_used=_GAS[type(call)], transaction_hash=digest(key)
+                )
                 unit[OutboxRepository].save(mined, IntentStatus.QUEUED)
         super().send(call)
 
@@ -170,6 +176,17 @@ class Scenario(MemoryConsortium):
         with self.batched():
             self.request()
             self.play_until(phase, scores)
+
+    def report_probe_metric(self, number: int, value: float, name: str = "auroc") -> None:
+        """Store a final round's metric on the probe records, with an interval of ±0.05."""
+        metric = {"name": name, "value": value, "low": value - 0.05, "high": value + 0.05}
+        with self.database.write() as unit:
+            state = require_round(unit, TASK, number)
+            inputs, model = (
+                hash_aggregate_inputs(state.parent_digest, state.accepted),
+                str(state.aggregate_digest),
+            )
+            unit.merge(AggregateRecord(build_state_key(state), inputs, model, probe_metric=metric))
 
     def validate(self, number: int, **metrics: float) -> None:
         """Have one network report these metrics of a round's model."""

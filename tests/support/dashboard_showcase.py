@@ -84,6 +84,7 @@ PAGES = (
     ShowcasePage("governance-action", "/council/{action}"),
     ShowcasePage("submit-signatures", "/council/{action}/signatures"),
     ShowcasePage("ledger", "/ledger"),
+    ShowcasePage("transaction", "/ledger/1"),
     ShowcasePage("audit", "/audit", "auditor"),
     ShowcasePage("users", "/settings/users"),
     ShowcasePage("user-new", "/settings/users/new"),

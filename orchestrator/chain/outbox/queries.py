@@ -106,7 +106,14 @@ class OutboxRepository(Repository):
         return [_intent(row) for row in self._session.scalars(query)]
 
     def newest_before(
-        self, intent_id: int, limit: int, *, status: IntentStatus | None, task: int | None
+        self,
+        intent_id: int,
+        limit: int,
+        *,
+        status: IntentStatus | None,
+        task: int | None,
+        round_number: int | None = None,
+        node: str | None = None,
     ) -> Page[Intent]:
         """Return a page of the outbox's contract calls (intents), newest first.
 
@@ -115,12 +122,18 @@ class OutboxRepository(Repository):
             limit: Maximum number of intents.
             status: Filter by status, or None.
             task: Filter by task, or None.
+            round_number: Filter by round, or None.
+            node: Leave out the calls that relay other nodes' messages.
         """
         query = select(IntentRow).where(IntentRow.id < intent_id).order_by(IntentRow.id.desc())
         if status is not None:
             query = query.where(IntentRow.status == status.value)
         if task is not None:
             query = query.where(IntentRow.task == task)
+        if round_number is not None:
+            query = query.where(IntentRow.round == round_number)
+        if node is not None:
+            query = query.where((IntentRow.node == node) | IntentRow.node.is_(None))
         found = self._session.scalars(query.limit(limit + 1)).all()
         return Page.from_rows(found, limit, lambda row: (row.id,)).map(_intent)
 

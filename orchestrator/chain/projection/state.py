@@ -285,6 +285,11 @@ class RoundState(Projected):
         return [proposal for proposal in self.proposals if proposal.standing is Standing.ACCEPTED]
 
     @property
+    def awaited(self) -> tuple[str, ...]:
+        """The nodes whose message the current phase still needs."""
+        return self.missing(self.phase)
+
+    @property
     def last_open_phase(self) -> Phase:
         """The current phase, or for a closed round the phase before it closed."""
         return max((start.phase for start in self.phases if not start.phase.closed), default=Phase.REQUESTED)
@@ -327,11 +332,13 @@ class RoundState(Projected):
 
     def missing(self, phase: Phase) -> tuple[str, ...]:
         """Return the nodes whose expected message for a phase is not on chain, in order of selection."""
-        drawn = self.proposers if phase <= Phase.OPENING else self.voters
-        # Only a node that sealed can open, and only one that committed can reveal.
-        asked = self.submitters(Phase(phase - 1)) if phase in (Phase.OPENING, Phase.REVEALING) else set(drawn)
-        owing = asked - self.submitters(phase)
-        return tuple(node for node in drawn if node in owing)
+        return phase.list_awaited(self.proposers, self.voters, self.submitters)
+
+    def has_ended(self, phase: Phase) -> bool:
+        """Return whether a phase that has begun is over. One that an abort cut short does not count."""
+        if phase < self.last_open_phase or phase in self.ended_early:
+            return True
+        return self.phase.closed and self.phases[-1].started_unix_s > self.phases[-2].deadline_unix_s
 
     def phase_seconds(self, now_unix_s: int) -> dict[str, int]:
         """Return each phase's duration in seconds by label, counting the current one up to now."""

@@ -10,6 +10,7 @@ from contracts.digests import Digest
 from contracts.validation.results import VALIDATION_FILE
 from orchestrator.artifacts.service import ArtifactService
 from orchestrator.dashboard.context import PageContextDep, PageRouter
+from orchestrator.dashboard.pages.tasks import load_spec_context
 from orchestrator.dashboard.rendering import get_request_translator
 from orchestrator.governance.members.withdrawals import list_related_withdrawals
 from orchestrator.models.routes import ModelInPath, ModelInQuery, get_validation
@@ -58,7 +59,8 @@ def show_model(digest: ModelInPath, ctx: PageContextDep, task: _Number = 0) -> R
             sites=validation and Forest.from_sites(validation),
             subgroups=validation and Forest.from_subgroups(validation),
             missing=list_missing_networks(consortium, card),
-            task=consortium.task(card.model.task),
+            task=(found := consortium.task(card.model.task)),
+            **load_spec_context(ctx, found),
             withdrawals=list_related_withdrawals(consortium.unit, digest=digest),
         )
 

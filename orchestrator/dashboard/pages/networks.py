@@ -31,7 +31,7 @@ _RESULTS = 10
 def show_networks(ctx: PageContextDep, name: Annotated[str, Query(max_length=100)] = "") -> Response:
     """List networks with their health, and pending enrolments."""
     with ctx.read_consortium() as consortium:
-        statuses = load_statuses(consortium.unit, ctx.session.node) if ctx.may("list_sites") else {}
+        statuses = consortium.load_statuses(ctx.session)
         pending = select(EnrolmentRecord).filter_by(status="pending").order_by(EnrolmentRecord.id)
         enrolments = consortium.unit.scalars(pending).all() if ctx.may("list_enrolments") else ()
         return ctx.render(

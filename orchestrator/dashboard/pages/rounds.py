@@ -17,6 +17,7 @@ from orchestrator.rounds.absences import load_absences
 from orchestrator.rounds.comments import CommentRequest, CommentService, load_comments
 from orchestrator.rounds.reports import compute_weight_shares, read_report
 from orchestrator.rounds.responses import build_fault_response, build_round_responses
+from orchestrator.rounds.rules import explain_failure
 from orchestrator.web.paths import NodeInPath, RoundInPath, TaskInPath
 
 router = PageRouter("/tasks/{task}/rounds/{round_number}")
@@ -42,6 +43,7 @@ def show_round(task: TaskInPath, round_number: RoundInPath, ctx: PageContextDep)
             **load_spec_context(ctx, found),
             round=build_round_responses(unit, [state], ctx.services.clock)[0],
             effects={each.node: state.get_measured_effect(each) for each in state.proposals},
+            failure=explain_failure(state),
             absences=load_absences(unit, state),
             reports={each.node: read_report(store, each.report_digest) for each in state.proposals},
             weight_shares=compute_weight_shares(store, found.spec_digest, state),

@@ -1,5 +1,6 @@
 """Task pages: list, details, approval, lifecycle actions and compliance reports."""
 
+from collections.abc import Sequence
 from typing import Annotated, Any
 
 from fastapi import Query
@@ -16,17 +17,20 @@ from contracts.task.data import example_parts
 from orchestrator.artifacts.checks import load_spec
 from orchestrator.artifacts.service import ArtifactService
 from orchestrator.chain.projection.lookups import require_node, require_task
+from orchestrator.chain.projection.state import RoundState
 from orchestrator.dashboard.context import PageContext, PageContextDep, PageRouter
 from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.members.status import load_privacy_spent
 from orchestrator.governance.members.withdrawals import list_related_withdrawals
 from orchestrator.options import AppOptions
 from orchestrator.reports import routes as reports
+from orchestrator.reports.consortium import ConsortiumView
+from orchestrator.reports.federation import map_task
+from orchestrator.reports.learning_curve import load_learning_curve
 from orchestrator.reports.processing_record import build_processing_record
 from orchestrator.reports.progress import load_progress
 from orchestrator.rounds.absences import build_absences, load_absence_notes
 from orchestrator.rounds.comments import CommentRequest, CommentService
-from orchestrator.rounds.responses import build_round_response
 from orchestrator.tasks.lifecycle import end_enrolment_period, list_undecided, load_parts, redact_part
 from orchestrator.tasks.responses import build_improvement_responses
 from orchestrator.web.paths import NodeInPath, TaskInPath
@@ -65,23 +69,16 @@ def show_task(task: TaskInPath, ctx: PageContextDep, before: Before = NEWEST) ->
         unit, found = consortium.unit, consortium.task(task)
         last = min(found.rounds_requested, before - 1)
         after = max(0, last - _ROWS)
-        states = consortium.chain.rounds_after(task, after, last - after)[::-1]
+        states = consortium.chain.rounds_after(task, after, last - after)
         notes = load_absence_notes(unit, task, after + 1, last)
-        parts = load_parts(unit, state := require_task(unit, task))
         return ctx.render(
             "tasks/task",
             consortium=consortium,
-            task=found,
-            **load_spec_context(ctx, found),
-            rounds=[
-                (build_round_response(unit, each, {}, consortium.now_unix_s), build_absences(each, notes))
-                for each in states
-            ],
-            is_enrolling=bool(list_undecided(unit, state, consortium.now_unix_s, parts)),
+            **load_task_context(ctx, consortium, found, states),
+            rounds=states,
+            absences={each.round: build_absences(each, notes) for each in states},
             older=after + 1 if after else None,
-            improvements={each.round: each for each in build_improvement_responses(state)},
-            progress=load_progress(unit, states[::-1], consortium.now_unix_s) if states else [],
-            parts=[redact_part(each, ctx.session) for each in parts],
+            improvements={each.round: each for each in build_improvement_responses(require_task(unit, task))},
         )
 
 
@@ -169,6 +166,35 @@ def show_processing_record(task: TaskInPath, ctx: PageContextDep) -> Response:
 def export_evidence(task: TaskInPath, ctx: PageContextDep) -> Response:
     """Download the evidence bundle for `collegium verify --bundle`."""
     return reports.export_evidence(task, ctx.request, ctx.services, ctx.session)
+
+
+def load_task_context(
+    ctx: PageContext, consortium: ConsortiumView, task: TaskResponse, rounds: Sequence[RoundState]
+) -> dict[str, Any]:
+    """Load the template variables of a task's map, learning curve and points.
+
+    Args:
+        ctx: The request.
+        consortium: The hub's state.
+        task: The task.
+        rounds: Its latest rounds, in ascending order.
+    """
+    unit, values = consortium.unit, load_spec_context(ctx, task)
+    state, spec = require_task(unit, task.task), values["spec"]
+    parts = load_parts(unit, state)
+    visible = [redact_part(each, ctx.session) for each in parts]
+    statuses = consortium.load_statuses(ctx.session)
+    on_patients = spec is None or spec.votes_on_patients
+    progress = load_progress(unit, rounds, consortium.now_unix_s) if rounds else []
+    return values | {
+        "task": task,
+        "parts": visible,
+        "is_enrolling": bool(list_undecided(unit, state, consortium.now_unix_s, parts)),
+        "networks": map_task(consortium, statuses, task, visible, votes_on_patients=on_patients),
+        "progress": {each.node: each for each in progress},
+        "curve": load_learning_curve(unit, state) if spec is None or spec.has_scores else None,
+        "last_closed": next((each for each in rounds if each.round == task.rounds_closed), None),
+    }
 
 
 def load_spec_context(ctx: PageContext, task: TaskResponse | Terms) -> dict[str, Any]:

@@ -1,5 +1,5 @@
 // Progressive enhancements: live updates, local times, copy and print buttons.
-// Pages work without this file. Passkeys, wallets, uploads and charts have their own scripts.
+// Pages work without this file. Passkeys, wallets and uploads have their own scripts.
 "use strict";
 (function () {
   const MIN_INTERVAL_MS = 1000; // minimum time between refreshes
@@ -80,16 +80,9 @@
   const morphOptions = {
     morphStyle: "innerHTML",
     callbacks: {
-      // Preserve open <details> elements, charts and forms that the user has edited.
+      // Preserve open <details> elements and forms that the user has edited.
       beforeAttributeUpdated: (name) => name !== "open",
-      beforeNodeMorphed(before, after) {
-        if (before.id && before.id === after.id && before.matches("[data-chart]")) {
-          before.dataset.chart = after.dataset.chart;
-          before.setAttribute("aria-label", after.getAttribute("aria-label"));
-          return false;
-        }
-        return !(hasTyped && before.nodeName === "FORM" && before.id === after.id);
-      },
+      beforeNodeMorphed: (before, after) => !(hasTyped && before.nodeName === "FORM" && before.id === after.id),
     },
   };
 
@@ -107,7 +100,6 @@
       const next = new DOMParser().parseFromString(await response.text(), "text/html");
       prepare(next);
       Idiomorph.morph(main, [...next.querySelector("main").childNodes], morphOptions);
-      document.dispatchEvent(new CustomEvent("page-changed"));
       if (stream === null || stream.readyState === EventSource.CLOSED) listen();
       else if (stream.readyState === EventSource.OPEN) show("live");
     } catch (error) {

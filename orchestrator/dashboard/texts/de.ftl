@@ -247,12 +247,12 @@ overview-withdrawal = Einwilligung bei { $name } widerrufen
 overview-withdrawal-detail = Der Verbund hat die betroffenen Datensätze in { $task } verwendet.
 overview-withdrawal-consequence = Bis eine Maßnahme erfasst ist, bleiben die Modelle unverändert, und ihre Compliance-Berichte weisen den offenen Widerruf aus.
 overview-withdrawal-button = Widerruf prüfen
-overview-too_few_approvals = { $task } benötigt noch { $n ->
+overview-too_few_approvals = Für { $task } bleiben zu wenige Verbünde
+overview-too_few_approvals-detail = Die Aufgabe braucht noch { $n ->
         [one] 1 Zustimmung
        *[other] { $n } Zustimmungen
-    }
-overview-too_few_approvals-detail = Erstellt am { $since }.
-overview-too_few_approvals-consequence = Ohne genügend Zustimmungen startet keine Runde.
+    }, und zu viele Verbünde haben abgelehnt.
+overview-too_few_approvals-consequence = Keine Runde startet, bis Sie weitere Verbünde aufnehmen oder einer sich umentscheidet.
 overview-too_few_approvals-button = Zustimmungen ansehen
 overview-paused = { $task } ist pausiert
 overview-paused-detail = Der Rat hat die Aufgabe pausiert, mehrere Runden in Folge wurden abgebrochen, oder eine Runde wurde nicht rechtzeitig ausgelost.
@@ -323,6 +323,9 @@ intent-refused = Abgelehnt
 intent-mined = Im Block
 transaction = Transaktion
 block = Block
+chain-id = Chain-ID
+sender = Absender
+summary-transaction = Der Hub sendet diesen Aufruf an die Blockchain. Wer sie lesen kann, findet die Transaktion über ihren Hash.
 intent-action = Governance-Aktion
 intent-anchor = Verankerung des Audit-Logs
 intent-request_round = Runde angefordert
@@ -369,13 +372,17 @@ summary-no-waits = Keine offenen Entscheidungen, keine Probleme.
 invite = Verbund einladen
 new-task = Neue Aufgabe
 your-decisions = Ihre offenen Entscheidungen
+decisions-button = { $n ->
+        [one] 1 Entscheidung
+       *[other] { $n } Entscheidungen
+    } ↓
+problems-button = { $n ->
+        [one] 1 Problem
+       *[other] { $n } Probleme
+    } ↓
 pending-decisions = Offene Entscheidungen
 most-urgent-first = dringendste zuerst
 round-of = Runde { $n } von { $total }
-rounds-done = { $n } von { $total ->
-        [one] 1 Runde
-       *[other] { $total } Runden
-    } abgeschlossen.
 view-latest-model = Neuestes Modell ansehen
 problems = Probleme
 recent-activity = Letzte Aktivitäten
@@ -392,7 +399,7 @@ event-task-unpaused = Aufgabe fortgesetzt
 event-task-ended = Aufgabe beendet
 event-round-drawn = Rollen ausgelost, Training gestartet
 event-round-proposed = { $name } hat einen Vorschlag eingereicht
-event-round-committed = { $name } hat verdeckt abgestimmt
+event-round-committed = { $name } hat abgestimmt
 event-round-tallied = { $accepted } von { $total } Vorschlägen angenommen
 event-round-closed-final = Runde { $round } hat ein neues Modell ergeben
 event-round-closed-rejected = Runde { $round } wurde verworfen
@@ -402,6 +409,38 @@ event-round-forged = Das Modell aus Runde { $round } ist gefälscht
 event-fault-recorded = Verstoß von { $name } erfasst
 event-fault-waived = Strafe für { $name } erlassen
 event-withdrawal-reported = Widerruf einer Einwilligung gemeldet
+
+## map.html
+
+map-title = Wer arbeitet?
+map-hub = Hub
+map-networks = { $n ->
+        [one] 1 Verbund
+       *[other] { $n } Verbünde
+    }
+map-counts = { $networks }, { $n ->
+        [one] 1 Klinik
+       *[other] { $n } Kliniken
+    }
+map-waits-for = auf { $names }
+map-waits-for-many = auf { $n } andere Verbünde
+map-clock = Ihre Uhr geht mindestens { $time } vor.
+activity-offline = Offline
+activity-blocked = Blockiert
+activity-paused = Pausiert
+activity-unknown = Unbekannt
+activity-undecided = Nicht entschieden
+activity-preparing = Bereitet vor
+activity-training = Trainiert
+activity-voting = Stimmt ab
+activity-waiting = Wartet
+activity-ready = Bereit
+activity-validating = Validiert nur
+activity-finished = Fertig
+activity-connected = Verbunden
+activity-member = Mitglied
+activity-refused = Abgelehnt
+activity-absent = Nimmt nicht teil
 
 ## compliance.html
 
@@ -421,6 +460,7 @@ remedy-reason = Begründung: { $text }
 withdrawals = Widerrufene Einwilligungen
 withdrawn = Am { $time } wurde die Einwilligung für Datensätze widerrufen, die erstmals in { $round } verwendet wurden.
 noise-not_reported = Nicht gemeldet
+noise-limit = Höchstens ε = { $epsilon }, die Grenze der Aufgabe. Diese Kliniken teilen ihren Verbrauch nicht mit.
 noise-no_updates = Keine Updates gesendet
 noise-never = Nicht angewendet: keine Garantie
 noise-sometimes = Nur auf manche Updates angewendet: keine Garantie
@@ -560,7 +600,10 @@ aggregation-rule = Aggregationsregel
 limitations = Einschränkungen
 contributions = Beiträge der Verbünde
 contributions-hint = in den Runden dieses Modells; Anzahl der Kliniken und Datensätze laut Selbstauskunft
-total-effect = Gesamteffekt (Nats)
+total-effect = Gesamte Loss-Senkung: { $effect } Nats
+probe-records = Auf den Prüfdatensätzen
+records-withheld = zum Datenschutz nicht genannt
+limitation-not_scored = Die Aufgabe hat keine Prüfdatensätze. Niemand hat ihre Vorschläge bewertet, und sie übersteht keinen unehrlichen Verbund.
 download = Download
 download-adapter = Gewichte ({ $size })
 download-spec = Aufgabenspezifikation
@@ -591,7 +634,7 @@ validation-sites = Kliniken: { $n }, davon nur validierend: { $external }
 validation-hint = Laut den Verbünden, an Personen, deren Daten weder dem Training noch den Abstimmungen dienten.
 validation-noise = Anzahlen und Metriken (≈) enthalten Rauschen für Differential Privacy; die Intervalle berücksichtigen es.
 validation-pending = Die Verbünde validieren das letzte Modell, wenn die Aufgabe endet. Ein Operator kann das auch mit <code>{ $command }</code> starten.
-validation-missing = <strong>Noch keine Ergebnisse von { $names }.</strong> Ein Operator sendet sie mit <code>{ $command }</code>.
+validation-missing = <strong>Noch keine Ergebnisse von { $names }.</strong> Die Nodes validieren von selbst, wenn die Aufgabe endet; das dauert eine Weile. Kommt nichts an, führt ein Operator <code>{ $command }</code> aus.
 validation-missed = <strong>Keine Ergebnisse von { $names }.</strong>
 validation-absent-no-reply = Kliniken ohne Antwort: { $n }.
 validation-absent-failed = Kliniken mit fehlgeschlagener Validierung: { $n }.
@@ -629,12 +672,18 @@ metric-exact_match = Exakte Übereinstimmung
 metric-loss_nats = Loss
 metric-mean_risk = Mittleres vorhergesagtes Risiko
 metric-oe_ratio = Beobachtet ÷ erwartet
+metric-perplexity = Perplexität
+metric-perplexity_reduction = Rückgang der Perplexität
 metric-precision = Präzision
 metric-prevalence = Prävalenz
 metric-recall = Sensitivität
 metric-truncated = Token-Limit erreicht
 metric-valid_json = Gültiges JSON
 metric-hint-c_index = Zufall ist 0,5
+metric-hint-auroc = Zufall ist 0,5
+metric-hint-accuracy = 1 ist immer richtig
+metric-hint-perplexity = niedriger ist besser
+metric-hint-perplexity_reduction = höher ist besser
 metric-hint-brier = niedriger ist besser
 metric-hint-loss_nats = niedriger ist besser
 metric-hint-mae = niedriger ist besser
@@ -1085,10 +1134,32 @@ draft-requested_nodes = Verbünde
 
 ## tasks/macros.html
 
-elapsed = bisher { $time }
 pending = ausstehend
-waiting-for = Warten auf { $names }. Zeit bis zur Frist: { $time }
-waiting-overdue = Die Frist ist ohne Antwort von { $names } abgelaufen.
+waiting-for = Sie wartet auf { $names }.
+deadline-in = Frist endet in { $time }
+deadline-passed = Frist abgelaufen
+step-training = Training
+step-voting = Abstimmung
+step-done = Fertig
+party-network = Der Verbund
+failure-not_drawn = Sie endete vor der Auslosung der Rollen: Die Auslosung verfiel, oder der Rat hielt die Runde an.
+failure-interrupted = Der Rat hielt sie an, indem er die Aufgabe pausierte oder eine frühere Runde annullierte.
+failure-too_few_proposals = Sie brauchte { $needed } Vorschläge und erhielt { $count }. Keiner kam von { $names }.
+failure-too_few_votes = Sie brauchte { $needed } Stimmen und erhielt { $count }. Keine kam von { $names }.
+failure-undecided = Wegen fehlender Stimmen { $n ->
+        [one] blieb der Vorschlag
+       *[other] blieben die Vorschläge
+    } von { $names } unentschieden.
+failure-unscored = Zu wenige Voter konnten { $n ->
+        [one] den Vorschlag
+       *[other] die Vorschläge
+    } von { $names } bewerten.
+failure-refused = Die Voter lehnten { $n ->
+        [one] den Vorschlag
+       *[other] die Vorschläge
+    } von { $names } ab, sodass zu wenige übrig blieben.
+failure-disagreement = Keine Mehrheit der Voter hat dasselbe neue Modell berechnet.
+failure-worse = Laut { $names } ist das neue Modell schlechter als das vorige, sodass zu wenige dafür stimmten.
 not-validated = noch nicht validiert
 terms-draw = Die Aufgabe hat { $rounds ->
         [one] 1 Runde
@@ -1166,7 +1237,6 @@ state-in_round = In Runde { $n }
 state-finished = Abgeschlossen
 state-blocked = Blockiert
 state-since = Seit { $time }
-state-signed = Signiert: { $time }
 hospitals-hidden = Für andere Verbünde nicht sichtbar
 stage-running = Läuft
 stage-waiting = Wartet
@@ -1183,7 +1253,7 @@ phase-opening = Öffnung
 phase-committing = Commit
 phase-revealing = Reveal
 phase-attesting = Attestierung
-phase-final = Final
+phase-final = Fertig
 phase-rejected = Verworfen
 phase-aborted = Abgebrochen
 phase-hint-requested = Proposer und Voter werden ausgelost.
@@ -1199,9 +1269,9 @@ rule-coordinate_median = Koordinatenweiser Median (robust gegen Ausreißer)
 rule-trimmed_mean = Getrimmter Mittelwert
 missed-training = { $name } hat keinen Vorschlag eingereicht.
 missed-opening = Der Vorschlag von { $name } wurde nicht geöffnet.
-missed-committing = { $name } hat keine Stimme abgegeben.
+missed-committing = { $name } hat nicht abgestimmt.
 missed-revealing = { $name } hat seine Stimme nicht offengelegt.
-missed-attesting = { $name } hat keine Attestierung eingereicht.
+missed-attesting = { $name } hat nicht über das neue Modell abgestimmt.
 missed-because-unknown = Der Grund ist unbekannt.
 missed-because-not_connected = Der Node ist nicht mit dem Hub verbunden.
 missed-because-no_reply = Der Node hat auf die Anfrage nicht geantwortet.
@@ -1287,17 +1357,38 @@ controller-field-third_countries = Übermittlungen in Drittländer
 controller-field-erasure_at_hospitals = Löschfristen in den Kliniken
 controller-field-organisational_measures = Organisatorische Maßnahmen
 
+## tasks/quality.html
+
+quality-title = Wird das Modell besser?
+summary-quality = <strong>{ $metric } { $source }.</strong>
+quality-source-validation = an den Testpersonen der Kliniken
+quality-source-probes = auf den Prüfdatensätzen
+quality-source-votes = in den Abstimmungen der Verbünde
+quality-interval = 95-%-Intervall { $range }
+quality-curve = { $metric } pro Runde
+quality-start = Start
+quality-hint-probes = Schattiert: das 95-%-Intervall. Die Prüfdatensätze sind öffentlich.
+quality-hint-votes = Wie viel weniger die Datensätze der Voter das Modell überraschen als zu Beginn. Schattiert: die Spanne der Voter.
+quality-hint-validation = Die Metrik der Aufgabe folgt, wenn die Kliniken das letzte Modell validieren.
+quality-none-private = Es gibt keine Kurve, weil diese private Aufgabe keine Prüfdatensätze hat und eine Bewertung jeder Runde an Patientendaten deren Privacy-Budget verbrauchen würde.
+quality-none-forged = Es gibt keine Kurve, weil das erste Modell gefälscht ist.
+quality-none-no-round = Es gibt keine Kurve, weil noch keine Runde bewertet wurde.
+
 ## tasks/round.html
 
 summary-round-final = <strong>Diese Runde hat ein neues Modell ergeben.</strong>
-summary-round-no-better = <strong>Das Modell bleibt unverändert.</strong> Es wurden genügend Vorschläge angenommen, aber zu viele Voter bewerteten das Aggregat schlechter als seinen Vorgänger.
-summary-round-mostly-refused = <strong>Zu viele Vorschläge wurden abgelehnt, daher bleibt das Modell unverändert.</strong>
-summary-round-aborted = <strong>Diese Runde wurde abgebrochen und zählt nicht.</strong> Zu wenige Verbünde haben geantwortet oder übereingestimmt, oder die Aufgabe wurde pausiert.
+summary-round-rejected = <strong>Diese Runde wurde verworfen, daher bleibt das Modell unverändert.</strong>
+effect-nats = Median der Loss-Senkung: { $effect } Nats
+work-training = Training
+work-committing = Abstimmung über die Vorschläge
+work-attesting = Abstimmung über das neue Modell
+view-transactions = Transaktionen dieser Runde anzeigen
+summary-round-aborted = <strong>Diese Runde wurde abgebrochen und zählt nicht.</strong>
 summary-round-open = <strong>Diese Runde läuft.</strong>
 summary-round-proposals = { $n } von { $total } Vorschlägen wurden angenommen.
 view-model = Modell ansehen
 proposal-effects = Effekt der Vorschläge
-bars-legend = Median der Loss-Reduktion in Nats; links der gestrichelten Linie abgelehnt
+bars-legend = rechts der Mitte ist besser; links der gestrichelten Linie abgelehnt
 weight-share = Gewicht nach Größe: { $share }
 training-report-sites = Kliniken: { $sites }
 training-report = Laut Selbstauskunft: { $sites ->
@@ -1365,24 +1456,23 @@ void = Runde annullieren …
 
 ## tasks/task.html
 
-summary-task-loss = <strong>Der Validierungs-Loss hat sich seit dem Start um { $change } Nats verändert (niedriger ist besser).</strong>
 votes-no-scores = Diese private Aufgabe hat keine Prüfdatensätze. Niemand bewertet ihre Vorschläge, und sie übersteht keinen unehrlichen Verbund. Beurteilen Sie das Modell nach seiner Validierung.
-summary-probe-metric = Auf den Prüfdatensätzen erreicht das neue Modell { $name } { NUMBER($value, maximumFractionDigits: 3) } (95-%-Intervall: { NUMBER($low, maximumFractionDigits: 3) } bis { NUMBER($high, maximumFractionDigits: 3) }).
+summary-probe-metric = Auf den Prüfdatensätzen: { $metric }.
 summary-task-waiting = <strong>{ $n ->
         [one] 1 weiterer Verbund muss
        *[other] { $n } weitere Verbünde müssen
     } teilnehmen, bevor eine Runde starten kann.</strong>
-summary-task-round = Runde { $n } von { $total } läuft (Phase: { $phase }).
+summary-task-round = Runde { $n } von { $total } läuft.
 summary-task-scheduled = Die Aufgabe startet automatisch am { $time }.
 summary-task-stalled = <strong>Die Aufgabe wird aufgehalten.</strong>
 summary-task-running = Die nächste Runde startet automatisch.
 summary-task-paused = Die Aufgabe ist nach { $n } von { $total } Runden pausiert, bis der Rat sie fortsetzt.
 summary-task-ending = Der Rat hat die Aufgabe beendet. Ihre letzte Runde ist noch offen.
 summary-task-cancelled = Der Rat hat die Aufgabe nach { $n } von { $total } Runden beendet.
-summary-task-stopped_early = Das Training wurde nach { $played } von { $total } Runden gestoppt, weil { $n ->
-        [one] die letzte Runde den Validierungs-Loss nicht
-       *[other] keine der letzten { $n } Runden den Validierungs-Loss
-    } um mindestens { $min } Nats gesenkt hat.
+summary-task-stopped_early = Das Training endete nach { $played } von { $total } Runden, weil { $n ->
+        [one] die letzte Runde das Modell nicht
+       *[other] keine der letzten { $n } Runden das Modell
+    } genug verbessert hat.
 summary-task-forged = Der Rat sollte diese Runde annullieren. Das stellt das vorherige Modell wieder her.
 summary-task-expired = Die Aufgabe ist nach { $n } von { $total } Runden wegen zu langer Inaktivität abgelaufen.
 summary-task-finished = Die Aufgabe wurde nach { $total ->
@@ -1393,28 +1483,29 @@ pause = Pausieren
 start-task = Mit diesen { $n } von { $total } starten …
 joins-next-round = Nimmt ab der nächsten Runde teil
 summary-task-enrolling = Die Aufgabe startet, wenn alle Verbünde entschieden haben, spätestens am { $time }.
+points-title = Wer hat was verdient?
+points-by-round = Punkte pro Runde
+points-hint = die Punkte jeder Runde führen zu ihren Transaktionen
+points-none = Punkte werden am Ende jeder Runde vergeben.
+points-so-far = Punkte nach { $n ->
+        [one] 1 Runde
+       *[other] { $n } Runden
+    }.
+points-others = Im Ledger { $n ->
+        [one] steht 1 weiterer Verbund
+       *[other] stehen { $n } weitere Verbünde
+    }.
+terms-brief = Runden: { $rounds }. Jede braucht mindestens { $seats } Verbünde.
+terms-all = Alle Bedingungen
+phase = Phase
 unpause = Fortsetzen
 cancel-task = Vorzeitig beenden …
-current-round = Runde { $n } (läuft)
-progress = Fortschritt
 progress-pending = Nicht gemeldet
-progress-starting = Startet
-progress-running = Läuft
-progress-done = Eingereicht
 progress-percent = { $n } % erledigt
-time-left = Geschätzte Restzeit
-time-left-about = etwa { $time }
-time-left-short = unter einer Minute
-time-left-unknown = unbekannt
+time-left-about = noch etwa { $time }
+time-left-short = noch unter einer Minute
 time-left-exceeded = dauert länger als geschätzt
-time-left-from-progress = anhand des Fortschritts
-time-left-from-previous_round = anhand der vorigen Runde
-loss-by-round = Validierungs-Loss pro Runde
-loss-by-round-unit = Änderung gegenüber der Baseline, in Nats
-loss-by-round-hint = Jede Runde addiert den Median der Änderungen, die ihre Voter auf den Prüfdatensätzen oder sonst auf eigenen Validierungsdaten gemessen haben. Die Tabelle der Runden zeigt jeden Median und die Spanne der Voter.
 work-evidence = Hinweise auf neue Arbeit
-work-evidence-unit = von 0 bis 1
-work-evidence-score = Wert
 work-evidence-shown = Zeigt neue Arbeit
 work-evidence-flagged = Kein Hinweis auf neue Arbeit
 work-evidence-unknown = Nicht feststellbar
@@ -1425,9 +1516,7 @@ points-withheld = Vom Rat einbehalten: { $reason }
 work-evidence-hint = Der Wert vergleicht die angenommenen Updates der Verbünde, ohne den Teil, der sich aus früheren Runden kopieren ließe. Er misst keine Qualität und kann Verbünde übersehen, die nur einmal trainiert haben oder sich ein Update teilen.
 work-evidence-too-few = Diese Aufgabe liefert keine Hinweise: Keine Runde hat mindestens vier angenommene Vorschläge zum Vergleichen. Ihre Punkte zeigen nur, dass ein Verbund teilgenommen hat.
 work-evidence-inconclusive = Diese Aufgabe liefert bisher keine Hinweise: Die Updates der Verbünde stimmen zu wenig überein, wie in konvergierten oder verrauschten Runden. Ihre Punkte zeigen nur, dass ein Verbund teilgenommen hat.
-loss-change = Loss-Änderung
-loss-range = { $low } bis { $high }
-model-unchanged = Modell unverändert
+loss-change = Loss-Änderung { $median } Nats (Voter: { $low } bis { $high })
 rounds = Runden
 round = Runde
 result = Ergebnis
@@ -1437,7 +1526,6 @@ proposals-accepted = { $n } von { $total } Vorschlägen angenommen
 proposal-not-accepted = Der Vorschlag von { $name } wurde nicht angenommen.
 approved = Zugestimmt
 revoked = Widerrufen
-approved-of = { $n } zugestimmt, { $needed } erforderlich
 network = Verbund
 points = Punkte
 collateral = Sicherheitsleistung

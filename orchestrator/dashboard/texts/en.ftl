@@ -247,12 +247,12 @@ overview-withdrawal = Consent withdrawn at { $name }
 overview-withdrawal-detail = The network used the affected records in { $task }.
 overview-withdrawal-consequence = Until a remedy is recorded, the models are unchanged and their compliance reports show the open withdrawal.
 overview-withdrawal-button = Review withdrawal
-overview-too_few_approvals = { $task } needs { $n ->
+overview-too_few_approvals = Too few networks are left for { $task }
+overview-too_few_approvals-detail = It needs { $n ->
         [one] 1 more approval
        *[other] { $n } more approvals
-    }
-overview-too_few_approvals-detail = Created on { $since }.
-overview-too_few_approvals-consequence = No round starts until enough networks approve.
+    }, and too many networks have refused.
+overview-too_few_approvals-consequence = No round starts until you admit more networks, or one changes its mind.
 overview-too_few_approvals-button = View approvals
 overview-paused = { $task } is paused
 overview-paused-detail = The council paused it, several consecutive rounds were aborted, or a round was not drawn in time.
@@ -323,6 +323,9 @@ intent-refused = Refused
 intent-mined = Mined
 transaction = Transaction
 block = Block
+chain-id = Chain ID
+sender = Sender
+summary-transaction = The hub sends this call to the chain. Anyone who can read the chain can look its transaction up by the hash.
 intent-action = Governance action
 intent-anchor = Audit log anchor
 intent-request_round = Round requested
@@ -369,13 +372,17 @@ summary-no-waits = No pending decisions and no problems.
 invite = Invite network
 new-task = New task
 your-decisions = Needs your decision
+decisions-button = { $n ->
+        [one] 1 decision
+       *[other] { $n } decisions
+    } ↓
+problems-button = { $n ->
+        [one] 1 problem
+       *[other] { $n } problems
+    } ↓
 pending-decisions = Pending decisions
 most-urgent-first = most urgent first
 round-of = Round { $n } of { $total }
-rounds-done = { $n } of { $total ->
-        [one] 1 round
-       *[other] { $total } rounds
-    } completed.
 view-latest-model = View latest model
 problems = Problems
 recent-activity = Recent activity
@@ -392,7 +399,7 @@ event-task-unpaused = Task unpaused
 event-task-ended = Task ended
 event-round-drawn = Roles drawn, training started
 event-round-proposed = { $name } submitted a proposal
-event-round-committed = { $name } committed its vote
+event-round-committed = { $name } voted
 event-round-tallied = { $accepted } of { $total } proposals accepted
 event-round-closed-final = Round { $round } produced a new model
 event-round-closed-rejected = Round { $round } was rejected
@@ -402,6 +409,38 @@ event-round-forged = The model of round { $round } is forged
 event-fault-recorded = Fault recorded for { $name }
 event-fault-waived = Fine for { $name } waived
 event-withdrawal-reported = Consent withdrawal reported
+
+## map.html
+
+map-title = Who is working?
+map-hub = Hub
+map-networks = { $n ->
+        [one] 1 network
+       *[other] { $n } networks
+    }
+map-counts = { $networks }, { $n ->
+        [one] 1 hospital
+       *[other] { $n } hospitals
+    }
+map-waits-for = for { $names }
+map-waits-for-many = for { $n } other networks
+map-clock = Its clock is at least { $time } ahead.
+activity-offline = Offline
+activity-blocked = Blocked
+activity-paused = Paused
+activity-unknown = Unknown
+activity-undecided = Not decided
+activity-preparing = Getting ready
+activity-training = Training
+activity-voting = Voting
+activity-waiting = Waiting
+activity-ready = Ready
+activity-validating = Only validates
+activity-finished = Finished
+activity-connected = Connected
+activity-member = Member
+activity-refused = Refused
+activity-absent = Not taking part
 
 ## compliance.html
 
@@ -421,6 +460,7 @@ remedy-reason = Reason: { $text }
 withdrawals = Consent withdrawals
 withdrawn = On { $time }, consent was withdrawn for records first used in { $round }.
 noise-not_reported = Not reported
+noise-limit = At most ε = { $epsilon }, the task's limit. These hospitals do not share what they have spent.
 noise-no_updates = No updates sent
 noise-never = Not applied: no guarantee
 noise-sometimes = Applied to some updates only: no guarantee
@@ -560,7 +600,10 @@ aggregation-rule = Aggregation rule
 limitations = Limitations
 contributions = Contributions by network
 contributions-hint = in this model's rounds; hospital and record counts are self-reported
-total-effect = Total effect (nats)
+total-effect = Total loss reduction: { $effect } nats
+probe-records = On the probe records
+records-withheld = withheld for privacy
+limitation-not_scored = The task has no probe records, so nobody scored its proposals, and it survives no dishonest network.
 download = Download
 download-adapter = Weights ({ $size })
 download-spec = Task spec
@@ -591,7 +634,7 @@ validation-sites = Hospitals: { $n }, of which only validating: { $external }
 validation-hint = As reported by the networks, on patients whose records served neither for training nor for votes.
 validation-noise = Counts and metrics (≈) carry noise for differential privacy, which the intervals include.
 validation-pending = Networks validate the last model when the task ends. An operator can also start that with <code>{ $command }</code>.
-validation-missing = <strong>No results yet from { $names }.</strong> An operator sends them with <code>{ $command }</code>.
+validation-missing = <strong>No results yet from { $names }.</strong> Nodes validate by themselves when the task ends, which takes a while. If nothing arrives, an operator runs <code>{ $command }</code>.
 validation-missed = <strong>No results from { $names }.</strong>
 validation-absent-no-reply = Hospitals that did not reply: { $n }.
 validation-absent-failed = Hospitals where the validation failed: { $n }.
@@ -629,12 +672,18 @@ metric-exact_match = Exact match
 metric-loss_nats = Loss
 metric-mean_risk = Mean predicted risk
 metric-oe_ratio = Observed ÷ expected
+metric-perplexity = Perplexity
+metric-perplexity_reduction = Perplexity reduction
 metric-precision = Precision
 metric-prevalence = Prevalence
 metric-recall = Recall
 metric-truncated = Reached the token limit
 metric-valid_json = Valid JSON
 metric-hint-c_index = chance is 0.5
+metric-hint-auroc = chance is 0.5
+metric-hint-accuracy = 1 is always right
+metric-hint-perplexity = lower is better
+metric-hint-perplexity_reduction = higher is better
 metric-hint-brier = lower is better
 metric-hint-loss_nats = lower is better
 metric-hint-mae = lower is better
@@ -1088,10 +1137,32 @@ draft-requested_nodes = Networks
 
 ## tasks/macros.html
 
-elapsed = { $time } elapsed
 pending = pending
-waiting-for = Waiting for { $names }. Time to the deadline: { $time }.
-waiting-overdue = The deadline has passed with no response from { $names }.
+waiting-for = Waiting for { $names }.
+deadline-in = deadline in { $time }
+deadline-passed = deadline passed
+step-training = Training
+step-voting = Voting
+step-done = Done
+party-network = The network
+failure-not_drawn = It ended before its roles were drawn: the draw expired, or the council stopped it.
+failure-interrupted = The council stopped it, by pausing the task or voiding an earlier round.
+failure-too_few_proposals = It needed { $needed } proposals and got { $count }. None came from { $names }.
+failure-too_few_votes = It needed { $needed } votes and got { $count }. None came from { $names }.
+failure-undecided = Missing votes left the { $n ->
+        [one] proposal
+       *[other] proposals
+    } of { $names } undecided.
+failure-unscored = Too few voters could score the { $n ->
+        [one] proposal
+       *[other] proposals
+    } of { $names }.
+failure-refused = The voters refused the { $n ->
+        [one] proposal
+       *[other] proposals
+    } of { $names }, which left too few.
+failure-disagreement = No majority of the voters computed the same new model.
+failure-worse = { $names } found the new model worse than the one before, which left too few in favour.
 not-validated = not validated yet
 terms-draw = The task has { $rounds ->
         [one] 1 round
@@ -1169,7 +1240,6 @@ state-in_round = In round { $n }
 state-finished = Finished
 state-blocked = Blocked
 state-since = Since { $time }
-state-signed = Signed: { $time }
 hospitals-hidden = Not visible to other networks
 stage-running = Running
 stage-waiting = Waiting
@@ -1186,7 +1256,7 @@ phase-opening = Opening
 phase-committing = Committing
 phase-revealing = Revealing
 phase-attesting = Attesting
-phase-final = Final
+phase-final = Done
 phase-rejected = Rejected
 phase-aborted = Aborted
 phase-hint-requested = Proposers and voters are being drawn.
@@ -1202,9 +1272,9 @@ rule-coordinate_median = Coordinate-wise median (robust to outliers)
 rule-trimmed_mean = Trimmed mean
 missed-training = { $name } did not submit a proposal.
 missed-opening = The proposal of { $name } was not opened.
-missed-committing = { $name } did not commit a vote.
+missed-committing = { $name } did not vote.
 missed-revealing = { $name } did not reveal its vote.
-missed-attesting = { $name } did not submit an attestation.
+missed-attesting = { $name } did not vote on the new model.
 missed-because-unknown = The reason is unknown.
 missed-because-not_connected = Its node is not connected to the hub.
 missed-because-no_reply = Its node did not reply to the request.
@@ -1290,17 +1360,38 @@ controller-field-third_countries = Transfers to third countries
 controller-field-erasure_at_hospitals = Erasure periods at the hospitals
 controller-field-organisational_measures = Organisational measures
 
+## tasks/quality.html
+
+quality-title = Is the model getting better?
+summary-quality = <strong>{ $metric } { $source }.</strong>
+quality-source-validation = on the hospitals' test patients
+quality-source-probes = on the probe records
+quality-source-votes = in the networks' votes
+quality-interval = 95 % interval { $range }
+quality-curve = { $metric } by round
+quality-start = Start
+quality-hint-probes = Shaded: the 95 % interval. The probe records are public.
+quality-hint-votes = How much less the voters' records surprise the model than at the start. Shaded: the voters' range.
+quality-hint-validation = The task's own metric follows when the hospitals validate the last model.
+quality-none-private = There is no curve, because this private task has no probe records, and scoring each round on patients would spend their privacy budget.
+quality-none-forged = There is no curve, because the first model is forged.
+quality-none-no-round = There is no curve, because no round has been scored yet.
+
 ## tasks/round.html
 
 summary-round-final = <strong>This round produced a new model.</strong>
-summary-round-no-better = <strong>The model is unchanged.</strong> Enough proposals were accepted, but too many voters found the aggregate worse than its parent.
-summary-round-mostly-refused = <strong>Too many proposals were refused, so the model is unchanged.</strong>
-summary-round-aborted = <strong>This round was aborted and does not count.</strong> Too few networks responded or agreed, or the task was paused.
+summary-round-rejected = <strong>This round was rejected, so the model is unchanged.</strong>
+effect-nats = Median loss reduction: { $effect } nats
+work-training = Training
+work-committing = Voting on the proposals
+work-attesting = Voting on the new model
+view-transactions = View this round's transactions
+summary-round-aborted = <strong>This round was aborted and does not count.</strong>
 summary-round-open = <strong>This round is in progress.</strong>
 summary-round-proposals = { $n } of { $total } proposals were accepted.
 view-model = View model
 proposal-effects = Effect of each proposal
-bars-legend = median loss reduction in nats; refused if left of the dashed line
+bars-legend = right of the centre is better; refused if left of the dashed line
 weight-share = Weight by size: { $share }
 training-report-sites = Hospitals: { $sites }
 training-report = Self-reported: { $sites ->
@@ -1368,14 +1459,13 @@ void = Void round …
 
 ## tasks/task.html
 
-summary-task-loss = <strong>The validation loss has changed by { $change } nats since the start (lower is better).</strong>
 votes-no-scores = This private task has no probe records, so nobody scores its proposals, and it survives no dishonest network. Judge the model by its validation.
-summary-probe-metric = On the probe records, the new model has the { $name } { NUMBER($value, maximumFractionDigits: 3) } (95% interval: { NUMBER($low, maximumFractionDigits: 3) } to { NUMBER($high, maximumFractionDigits: 3) }).
+summary-probe-metric = On the probe records: { $metric }.
 summary-task-waiting = <strong>{ $n ->
         [one] 1 more network
        *[other] { $n } more networks
     } must participate before a round can start.</strong>
-summary-task-round = Round { $n } of { $total } is in progress (phase: { $phase }).
+summary-task-round = Round { $n } of { $total } is in progress.
 summary-task-scheduled = The task starts automatically on { $time }.
 summary-task-stalled = <strong>The task is held up.</strong>
 summary-task-running = The next round starts automatically.
@@ -1383,9 +1473,9 @@ summary-task-paused = The task is paused after { $n } of { $total } rounds, unti
 summary-task-ending = The council has cancelled the task. Its last round is still open.
 summary-task-cancelled = The council cancelled the task after { $n } of { $total } rounds.
 summary-task-stopped_early = Training stopped after { $played } of { $total } rounds, because { $n ->
-        [one] the last round did not lower
-       *[other] none of the last { $n } rounds lowered
-    } the validation loss by at least { $min } nats.
+        [one] the last round did not improve
+       *[other] none of the last { $n } rounds improved
+    } the model enough.
 summary-task-forged = The council should void that round, which restores the model before it.
 summary-task-expired = The task expired after { $n } of { $total } rounds because it was inactive for too long.
 summary-task-finished = The task finished after { $total ->
@@ -1396,28 +1486,29 @@ pause = Pause
 start-task = Start with these { $n } of { $total } …
 joins-next-round = Joins the next round
 summary-task-enrolling = The task starts when all networks have decided, or on { $time }.
+points-title = Who earned what?
+points-by-round = Points by round
+points-hint = each round's points link to their transactions
+points-none = Points are awarded at the end of each round.
+points-so-far = Points after { $n ->
+        [one] 1 round
+       *[other] { $n } rounds
+    }.
+points-others = { $n ->
+        [one] 1 more network is
+       *[other] { $n } more networks are
+    } in the ledger.
+terms-brief = Rounds: { $rounds }. Each needs at least { $seats } networks.
+terms-all = All terms
+phase = Phase
 unpause = Unpause
 cancel-task = Cancel task …
-current-round = Round { $n } (in progress)
-progress = Progress
 progress-pending = Not reported
-progress-starting = Starting
-progress-running = Running
-progress-done = Submitted
 progress-percent = { $n } % done
-time-left = Estimated time left
-time-left-about = about { $time }
-time-left-short = under a minute
-time-left-unknown = unknown
+time-left-about = about { $time } left
+time-left-short = under a minute left
 time-left-exceeded = taking longer than estimated
-time-left-from-progress = based on its progress
-time-left-from-previous_round = based on its previous round
-loss-by-round = Validation loss by round
-loss-by-round-unit = change from the baseline, in nats
-loss-by-round-hint = Each round adds the median change that its voters found on the probe records, or else on their held-out records. The table of rounds shows each median and the voters' range.
 work-evidence = Evidence of new work
-work-evidence-unit = from 0 to 1
-work-evidence-score = Evidence score
 work-evidence-shown = Shows new work
 work-evidence-flagged = No evidence of new work
 work-evidence-unknown = Cannot tell
@@ -1428,9 +1519,7 @@ points-withheld = Withheld by the council: { $reason }
 work-evidence-hint = The score compares the networks' accepted updates, without the part that could be copied from earlier rounds. It does not measure quality, and may miss a network that trained only once, or networks that share one update.
 work-evidence-too-few = This task holds no evidence: no round has at least four accepted proposals to compare. Its points show only that a network took part.
 work-evidence-inconclusive = This task holds no evidence so far: the networks' updates agree too little, as in converged or noisy rounds. Its points show only that a network took part.
-loss-change = Loss change
-loss-range = { $low } to { $high }
-model-unchanged = model unchanged
+loss-change = Loss change { $median } nats (voters: { $low } to { $high })
 rounds = Rounds
 round = Round
 result = Result
@@ -1440,7 +1529,6 @@ proposals-accepted = { $n } of { $total } proposals accepted
 proposal-not-accepted = The proposal of { $name } was not accepted.
 approved = Approved
 revoked = Revoked
-approved-of = { $n } approved, { $needed } required
 network = Network
 points = Points
 collateral = Collateral

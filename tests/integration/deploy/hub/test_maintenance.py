@@ -148,7 +148,7 @@ def test_missing_approvals_are_a_decision_and_not_a_hub_problem(
     rig.step_until(lambda: rig.get("/v1/tasks")["items"])
     assert maintenance_rig.run_due_checks() == []
     found = rig.get("/v1/overview")
-    assert "too_few_approvals" in [each["cause"] for each in found["decisions"]]
+    assert found["decisions"] == [], "the networks decide, not the admin"
     assert "maintenance" not in [each["cause"] for each in found["problems"]]
 
 

@@ -212,27 +212,27 @@ def test_a_task_from_its_approvals_to_its_end(scenario: Scenario, hub: Hub) -> N
     hub.assert_get(
         "/tasks/1",
         "task-round",
-        contains=message("summary-task-round", n=1, total=3, phase=message("phase-opening")),
+        contains=message("summary-task-round", n=1, total=3),
     )
     hub.assert_get("/", "training", "no-waits", contains=message("summary-training", n=4))
     scenario.play_until(Phase.FINAL, HONEST)
     hub.assert_get(
         "/tasks/1",
-        "task-loss",
+        "quality",
         "task-running",
     )
     hub.assert_get("/tasks", "tasks-running")
     hub.assert_get("/tasks/1/processing-record", "processing-record", contains="4 networks")
     scenario.execute(Pause(task=TASK))
-    hub.assert_get("/tasks/1", "task-loss", "task-paused")
+    hub.assert_get("/tasks/1", "quality", "task-paused")
     scenario.execute(Unpause(task=TASK))
     scenario.request()
     scenario.execute(Cancel(task=TASK))
-    hub.assert_get("/tasks/1", "task-loss", "task-ending")
+    hub.assert_get("/tasks/1", "quality", "task-ending")
     scenario.play_until(Phase.ABORTED)
     hub.assert_get(
         "/tasks/1",
-        "task-loss",
+        "quality",
         "task-cancelled",
         contains=message("summary-task-cancelled", n=1, total=3),
     )
@@ -247,7 +247,7 @@ def test_a_task_that_ends_by_itself(scenario: Scenario, hub: Hub, rounds: int, s
     if rounds > 1:
         scenario.time_unix_s = scenario.chain.state.tasks[TASK].lives_until_unix_s
         scenario.send(Expire(TASK))
-    hub.assert_get("/tasks/1", "task-loss", summary, contains=message("summary-task-loss", change="−0.700"))
+    hub.assert_get("/tasks/1", "quality", summary, contains="50.3 %")
 
 
 def test_a_validated_model_of_any_kind(scenario: Scenario, hub: Hub) -> None:
@@ -305,7 +305,7 @@ def test_a_model_is_trained_by_the_networks_of_all_its_rounds(scenario: Scenario
 def test_a_task_that_stops_early(scenario: Scenario, hub: Hub) -> None:
     scenario.set_up_task(early_stopping_rounds=1, min_improvement_micronats=1_000_000)
     scenario.play_round()
-    hub.assert_get("/tasks/1", "task-loss", "task-stopped_early")
+    hub.assert_get("/tasks/1", "quality", "task-stopped_early")
     hub.assert_get("/tasks", "tasks-over", contains=message("stage-stopped_early"))
     hub.assert_get("/", "idle", "no-waits")
 
@@ -367,9 +367,9 @@ def test_rounds_and_their_models(scenario: Scenario, hub: Hub) -> None:
     for _ in range(2):
         scenario.play_round()
     harmful = dict.fromkeys(HONEST, (-900_000,) * 3)
-    for number, scores, summary in ((4, HONEST, "round-no-better"), (5, harmful, "round-mostly-refused")):
+    for number, scores in ((4, HONEST), (5, harmful)):
         scenario.play_round(scores, Phase.REJECTED)
-        assert_round(number, summary)
+        assert_round(number, "round-rejected")
     scenario.play_round(outcome=Phase.ABORTED)
     assert_round(6, "round-aborted")
     scenario.execute(VoidRound(task=TASK, round=3))
@@ -381,6 +381,7 @@ def test_a_fault_without_money(scenario: Scenario, hub: Hub) -> None:
     scenario.play_round(WITHOUT_BIRS)
     hub.assert_get(f"/tasks/1/rounds/1/faults/{BIRS}", "fault-no-fine", contains=message("no-earlier-faults"))
     hub.assert_get("/ledger", "ledger")
+    hub.assert_get("/ledger/1", "transaction")
     hub.assert_get(
         "/ledger", "ledger-own", node=BIRS, contains=message("summary-ledger-own", points="−333.3")
     )

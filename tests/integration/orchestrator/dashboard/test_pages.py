@@ -61,7 +61,7 @@ from tests.support.memory_consortium import TASK, digest
 from tests.support.orchestrator_rig import COUNCIL_KEYS, INITIAL_ADAPTER, Network, task_spec
 from tests.support.postgresql_pool import DatabasePool
 
-MAX_STATEMENTS = 15
+MAX_STATEMENTS = 22
 RAW_HEX = re.compile(r"0x[0-9a-fA-F]{9}")
 """Addresses and digests belong in collapsed details or code blocks, not in running text."""
 TEMPLATES = TEXTS_FOLDER.with_name("templates")
@@ -531,7 +531,7 @@ def test_only_known_files_are_served(browser: TestClient) -> None:
         "..%2ftranslator.py",
         "%2e%2e/translator.py",
         "package.json",
-        "vendor/echarts.js.map",
+        "vendor/idiomorph.js.map",
         "vendor/..%2f..%2fpackage.json",
     ):
         assert browser.get(f"/static/{name}").status_code == 404, name

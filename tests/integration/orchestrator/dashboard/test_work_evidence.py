@@ -24,12 +24,12 @@ NOTES = ("work-evidence-caution", "work-evidence-too-few", "work-evidence-inconc
 
 
 def show(scenario: Scenario, evidence: WorkEvidence) -> tuple[dict[str, str], list[str]]:
-    """Return the text of each network's row, and the notes on the page."""
+    """Return the text of each network's evidence, and the notes on the page."""
     scenario.set_up_task()
     with scenario.database.write() as unit:
         unit.add(WorkEvidenceRecord(TASK, [], evidence.model_dump(mode="json")))
     html = signed_in_client(scenario, create_test_app(scenario), "auditor").get(f"/tasks/{TASK}").text
-    rows = re.findall(r'<tr id="work-evidence-(\w+)">(.*?)</tr>', html, re.S)
+    rows = re.findall(r'<td id="work-evidence-(\w+)"[^>]*>(.*?)</td>', html, re.S)
     notes = [each for each in NOTES if message(each) in visible_text(html)]
     return {node: visible_text(row) for node, row in rows}, notes
 
@@ -38,9 +38,9 @@ def test_flagged_network_is_shown_with_a_caution(scenario: Scenario) -> None:
     rows, notes = show(
         scenario, WorkEvidence(compared_rounds=2, scores={AARE: 1, DOUBS: 0.04}, flagged=(DOUBS,))
     )
-    assert rows[AARE] == f"{NAMES[AARE]} {message('work-evidence-shown')} 1.00"
-    assert rows[DOUBS] == f"{NAMES[DOUBS]} {message('work-evidence-flagged')} 0.04"
-    assert rows[BIRS] == f"{NAMES[BIRS]} {message('work-evidence-unknown')} —"
+    assert rows[AARE] == f"{message('work-evidence-shown')} 1.00"
+    assert rows[DOUBS] == f"{message('work-evidence-flagged')} 0.04"
+    assert rows[BIRS] == message("work-evidence-unknown")
     assert notes == ["work-evidence-caution"]
 
 

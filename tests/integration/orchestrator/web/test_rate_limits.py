@@ -420,7 +420,7 @@ def test_large_response_is_sent_in_chunks() -> None:
     async def receive() -> Any:
         raise AssertionError
 
-    scope = {"type": "http", "path": "/static/echarts.js"}
+    scope = {"type": "http", "path": "/static/idiomorph.js"}
     asyncio.run(TimeoutMiddleware(response, streamed_prefixes=("/v1/artifacts",))(scope, receive, send))
     bodies = sent[1:]
     assert b"".join(each["body"] for each in bodies) == whole

@@ -1,0 +1,89 @@
+"""A task's quality by round, from what its voters publish."""
+
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Literal
+
+from contracts.api.rounds import ProbeMetric
+from contracts.protocol.improvement import RoundImprovement
+from orchestrator.chain.projection.state import TaskState
+from orchestrator.database import UnitOfWork
+from orchestrator.rounds.aggregates import AggregateRepository
+
+_MAX_NATS = 20
+_MAX_METRIC = 1e12
+"""Voters can report any number. These limits keep the arithmetic and the plot finite."""
+
+
+@dataclass(frozen=True)
+class CurvePoint:
+    """The metric of the model after a round, with its uncertainty. Round 0 is the initial adapter."""
+
+    round: int
+    value: float
+    low: float
+    high: float
+
+
+@dataclass(frozen=True)
+class LearningCurve:
+    """One metric by round.
+
+    Attributes:
+        metric: Its name, such as `auroc`.
+        source: With `probes`, the points have 95% confidence intervals. With `votes`, they have the range of
+            the voters' results in that round.
+        points: At least one, in order.
+    """
+
+    metric: str
+    source: Literal["probes", "votes"]
+    points: Sequence[CurvePoint]
+
+
+def load_learning_curve(unit: UnitOfWork, task: TaskState) -> LearningCurve | None:
+    """Return the curve of a task whose voters score proposals, or None before its first played round.
+
+    It shows the task's metric on the probe records, if voters report one. Otherwise they publish only by how
+    much each round lowers their loss, which adds up to a reduction in perplexity: 1 - exp(-sum of medians).
+    Voided and forged rounds are left out.
+    """
+    aggregates = unit[AggregateRepository]
+    forged_round = aggregates.forged_rounds.get(task.task, math.inf)
+    if not (played := [each for each in task.improvements if each.round < forged_round]):
+        return None
+    reported = aggregates.load_probe_metrics(task.task)
+    if metrics := {each.round: reported[each.round] for each in played if each.round in reported}:
+        return build_probe_curve(metrics)
+    return LearningCurve("perplexity_reduction", "votes", list(_accumulate(played)))
+
+
+def build_probe_curve(metrics: Mapping[int, ProbeMetric]) -> LearningCurve:
+    """Return the curve of the metric that the latest round has. A loss becomes a perplexity."""
+    name = metrics[max(metrics)].name
+    is_loss = name == "loss_nats"
+
+    def convert(value: float) -> float:
+        return math.exp(min(value, _MAX_NATS)) if is_loss else max(-_MAX_METRIC, min(value, _MAX_METRIC))
+
+    points = [
+        CurvePoint(number, *map(convert, (each.value, each.low, each.high)))
+        for number, each in sorted(metrics.items())
+        if each.name == name
+    ]
+    return LearningCurve("perplexity" if is_loss else name, "probes", points)
+
+
+def _accumulate(played: Sequence[RoundImprovement]) -> Iterator[CurvePoint]:
+    total_micronats = 0
+    yield CurvePoint(0, 0, 0, 0)
+    for each in played:
+        changes = (
+            (None,) * 3
+            if each.is_rejected
+            else (each.median_micronats, each.min_micronats, each.max_micronats)
+        )
+        nats = (max(-_MAX_NATS, (total_micronats + (change or 0)) / 1e6) for change in changes)
+        yield CurvePoint(each.round, *(1 - math.exp(-value) for value in nats))
+        total_micronats += each.improvement_micronats
