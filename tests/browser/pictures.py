@@ -1,50 +1,93 @@
-"""`python -m tests.browser.pictures`: save a screenshot of every showcase page to `docs/pictures`."""
+"""`python -m tests.browser.pictures`: run `collegium demo`, and save the dashboard's pictures for the docs.
 
+Options other than `--pictures` and `--out` go to the demo, as in `--profile tiny` or `--private`.
+"""
+
+import argparse
+import json
+import subprocess
 import sys
-import tempfile
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import Any
 
-from playwright.sync_api import expect
+from playwright.sync_api import Page, expect
 
-from tests.browser.chromium import NARROW, Tabs, running_chromium, showcase
-from tests.support.dashboard_showcase import PAGES
+from deploy.consortium.layout import RunLayout
+from tests.browser.actions import follow, press
+from tests.browser.chromium import Tabs, running_chromium
+from tests.hostile.target import Target, read_until, wait_for_hub
 from tests.support.paths import REPOSITORY
 
-FOLDER = REPOSITORY / "docs/pictures"
-VARIANTS = {
-    "": {},
-    "-390": {"viewport": NARROW},
-    "-dark": {"color_scheme": "dark"},
-    "-de": {"locale": "de-DE"},
-}
-IN_ALL_VARIANTS = ("overview", "round")
+COLLEGIUM = Path(sys.executable).with_name("collegium")
+VIEWPORT = {"width": 1440, "height": 960}
 
 
-def take_screenshots(folder: Path, *, is_complete: bool) -> None:
-    """Save screenshots to `folder`. With `is_complete`, take every page in every variant, for review."""
+def take_pictures(folder: Path, run: Path, demo_options: list[str]) -> None:
+    """Save the overview while the last round trains, and the other pages once the demo has finished."""
     folder.mkdir(parents=True, exist_ok=True)
+    command = [COLLEGIUM, "demo", "--keep", "--out", run, *demo_options]
     with (
-        tempfile.TemporaryDirectory() as scratch,
-        showcase(Path(scratch)) as hub,
-        running_chromium() as browser,
+        subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as demo,
+        ThreadPoolExecutor(1) as reader,
     ):
+        try:
+            assert demo.stdout is not None
+            target = wait_for_hub(RunLayout(run.resolve()), demo.stdout)
+            output = reader.submit(read_until, demo.stdout, "Ctrl-C")
+            with target.admin() as api:
+                while not is_last_round_open(api.get("/v1/tasks").raise_for_status().json()["items"]):
+                    assert not output.done(), output.result()
+                    time.sleep(1)
+            visit(target, lambda page: save_overview(page, folder))
+            sys.stdout.write(output.result())
+            visit(target, lambda page: save_results(page, folder))
+        finally:
+            demo.terminate()
+
+
+def is_last_round_open(tasks: list[dict[str, Any]]) -> bool:
+    return any(each["open_round"] and each["rounds_played"] + 1 == each["terms"]["rounds"] for each in tasks)
+
+
+def visit(target: Target, browse: Callable[[Page], None]) -> None:
+    """Sign in as the admin, in a browser that runs only meanwhile, so that it does not slow the demo down."""
+    token = target.layout.tokens / "admin"
+    link = subprocess.check_output([COLLEGIUM, "admin", "dashboard-link", "--token-file", token, "--json"])
+    with running_chromium() as browser:
         tabs = Tabs(browser)
-        for ending, options in VARIANTS.items():
-            page = tabs.open(hub.url, **options)
-            for shown in (
-                each for each in PAGES if is_complete or not ending or each.name in IN_ALL_VARIANTS
-            ):
-                hub.show(page, shown)
-                expect(page.locator("[data-live=opening]")).to_have_count(0)
-                page.screenshot(path=folder / f"{shown.name}{ending}.png", full_page=True)
-            page.goto("about:blank")
+        page = tabs.open(target.hub_url, viewport=VIEWPORT, device_scale_factor=2)
+        page.goto(json.loads(link)["data"]["url"])
+        press(page, "Sign in")
+        expect(page.locator("#map")).to_be_visible()
+        browse(page)
         tabs.close()
 
 
+def save_overview(page: Page, folder: Path) -> None:
+    expect(page.locator("[data-hospital][data-activity=training]").first).to_be_visible()
+    save(page, folder / "overview.png")
+
+
+def save_results(page: Page, folder: Path) -> None:
+    follow(page, "Model card")
+    save(page, folder / "model.png")
+    page.goto("/ledger")
+    save(page, folder / "ledger.png")
+
+
+def save(page: Page, file: Path) -> None:
+    expect(page.locator("[data-live=opening]")).to_have_count(0)
+    page.screenshot(path=file, animations="disabled")
+
+
 if __name__ == "__main__":
-    if sys.argv[1:]:
-        take_screenshots(Path(sys.argv[1]), is_complete=True)
-    else:
-        for old in FOLDER.glob("*.png"):
-            old.unlink()
-        take_screenshots(FOLDER, is_complete=False)
+    parser = argparse.ArgumentParser(description=__doc__, allow_abbrev=False)
+    parser.add_argument(
+        "--pictures", type=Path, default=REPOSITORY / "docs/pictures", help="where to save them"
+    )
+    parser.add_argument("--out", type=Path, default=Path("var/pictures-demo"), help="the demo's folder")
+    known, others = parser.parse_known_args()
+    take_pictures(known.pictures, known.out, others)

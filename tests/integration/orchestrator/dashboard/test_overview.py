@@ -32,6 +32,7 @@ from tests.support.dashboard_scenario import (
     visible_text,
 )
 from tests.support.dashboard_showcase import build_task_report, report_status
+from tests.support.local_policies import PRIVACY
 from tests.support.memory_consortium import TASK, digest
 from tests.support.orchestrator_rig import Network
 from tests.support.task_specs import changed
@@ -182,7 +183,16 @@ def test_no_reported_metric_breaks_a_page(scenario: Scenario, app: FastAPI, name
 
 
 def test_a_private_task_has_no_curve_but_a_complete_model_card(tmp_path: Path) -> None:
-    scenario = Scenario(tmp_path, spec=changed(SPEC, privacy={"epsilon": 8, "delta": 1e-5}))
+    training = SPEC.training.model_dump(mode="json") | {"site_weights": "equal", "steps": 10}
+    scenario = Scenario(
+        tmp_path,
+        spec=changed(
+            SPEC,
+            privacy=PRIVACY | {"label_noise_multiplier": 5},
+            training=training,
+            aggregation={"rule": "mean"},
+        ),
+    )
     app = create_test_app(scenario)
     scenario.set_up_task()
     scenario.play_round()
@@ -204,7 +214,7 @@ def test_points_by_round_lead_to_their_transactions(scenario: Scenario, app: Fas
 
     listed = read(scenario, app, html.unescape(re.findall(r'href="(/ledger\?[^#]*)', row)[1]))
     rows = list(map(visible_text, re.findall(r'<tr id="intent-.*?</tr>', listed, re.DOTALL)))
-    assert all("round 2" in each for each in rows)
+    assert len(rows) == 7, "its proposal, and the round's six steps"
     assert [name for name in NAMES.values() if name in "".join(rows)] == [NAMES[DOUBS]]
     assert re.search(
         r'data-copy="0x\w{64}"', read(scenario, app, re.findall(r'href="(/ledger/\d+)"', listed)[0])
@@ -282,6 +292,7 @@ def test_a_failed_round_names_its_cause(
         assert explain_failure(require_round(unit, TASK, 1)) == failure
         unit.add(AbsenceNote(TASK, 1, phase, DOUBS, "too_late", scenario.time_unix_s))
     for path in ("/", "/tasks/1", "/tasks/1/rounds/1"):
-        assert f'data-failure="{failure.cause}"' in (page := read(scenario, app, path))
+        page = read(scenario, app, path)
+        assert f'data-failure="{failure.cause}"' in page
     (lead,) = re.findall(r'<p class="lead">.*?</p>', page, re.DOTALL)
     assert (message("missed-because-too_late") in visible_text(lead)) == bool(failure.needed)
