@@ -129,8 +129,7 @@ generate: setup ## rewrite the committed files that derive from the code: contra
 	$(BIN)/python -m tier_local.nvflare.patches.message_rules > docs/reference/nvflare-messages.md
 	$(BIN)/python -W ignore::RuntimeWarning -m contracts.task.compatibility > docs/reference/incompatible-settings.md
 	$(BIN)/python -m collegium.cli.reference > docs/reference/cli.md
-	$(BIN)/python -m deploy.hub.settings_file > docs/reference/hub-settings.md
-	$(BIN)/python -m deploy.node.reference > docs/reference/network-settings.md
+	$(BIN)/python -m tests.support.reference_pages
 
 $(TOOLS)/.containers: $(TOOLS)/.ready
 	$(call require_packages,podman buildah runc catatonit netavark aardvark-dns iptables mmdebstrap)

@@ -54,100 +54,62 @@ nav:
       - tutorials/train.md
       - tutorials/risk-model.md
       - tutorials/private-model.md
-  - How-to guides:
-      - Deploy:
+  - Guides:
+      - For ML engineers:
+          - how-to/language-models.md
+          - how-to/simulate.md
+          - how-to/privacy.md
+          - how-to/study.md
+          - how-to/plugins.md
+      - For hospitals:
           - how-to/pilot.md
-          - how-to/deploy-hub.md
-          - how-to/deploy-network.md
-          - how-to/firewalls.md
-          - how-to/offline.md
-          - how-to/containers.md
-          - how-to/kubernetes.md
+          - how-to/hospital.md
+          - how-to/console.md
           - how-to/gpus.md
-          - how-to/clusters.md
-          - how-to/chains.md
-          - how-to/builtin-chain.md
-      - Operate:
-          - how-to/operations.md
+      - For networks:
+          - how-to/deploy-network.md
           - how-to/task-life-cycle.md
           - how-to/operator-api.md
-          - how-to/notifications.md
-          - how-to/console.md
-          - how-to/authentication.md
           - how-to/backup.md
-          - how-to/maintenance.md
-      - Govern:
+          - how-to/containers.md
+      - For admins:
+          - how-to/deploy-hub.md
           - how-to/dashboard.md
           - how-to/council.md
-          - how-to/enrolment.md
-          - how-to/groups.md
-          - how-to/personalize.md
-          - how-to/withdrawal.md
-          - how-to/compliance-reports.md
-      - Train and verify:
-          - how-to/hospital-data.md
-          - how-to/data-dictionary.md
-          - how-to/privacy.md
-          - how-to/feasibility.md
-          - how-to/validation.md
-          - how-to/simulate.md
-          - how-to/risks.md
-          - how-to/survival.md
-          - how-to/extraction.md
-          - how-to/images.md
-          - how-to/study-report.md
-          - how-to/continue.md
-          - how-to/serve.md
-          - how-to/workflows.md
+          - how-to/chains.md
+          - how-to/operations.md
+      - For validators:
           - how-to/validators.md
-      - Bring your own code:
-          - how-to/plugins.md
-          - how-to/custom-trainer.md
-          - how-to/custom-kind.md
-          - how-to/flock.md
+  - Explanation:
+      - explanation/architecture.md
+      - explanation/votes.md
+      - explanation/privacy.md
+      - security.md
+      - explanation/threat-model.md
+      - explanation/sandboxing.md
+      - explanation/durability.md
   - Reference:
       - reference/glossary.md
+      - Tasks:
+          - reference/task-spec.md
+          - reference/task-kinds.md
+          - reference/incompatible-settings.md
       - Interfaces:
           - reference/cli.md
           - reference/python-api.md
           - reference/rest-api.md
           - reference/roles.md
-          - reference/limits.md
-      - Configuration:
-          - reference/task-spec.md
-          - reference/task-kinds.md
-          - reference/incompatible-settings.md
-          - reference/adapters.md
+      - Settings:
           - reference/hospital-policy.md
-          - reference/hub-settings.md
           - reference/network-settings.md
+          - reference/hub-settings.md
       - reference/protocol.md
       - reference/nvflare-messages.md
-      - reference/compatibility.md
       - reference/benchmarks.md
       - changelog.md
-  - Explanation:
-      - explanation/architecture.md
-      - explanation/comparison.md
-      - explanation/inner-tier.md
-      - explanation/labels.md
-      - explanation/drafts.md
-      - explanation/weights.md
-      - explanation/evidence-of-work.md
-      - explanation/communication.md
-      - security.md
-      - explanation/privacy.md
-      - explanation/outside-weights.md
-      - explanation/threat-model.md
-      - explanation/votes.md
-      - explanation/node-trust.md
-      - explanation/sandboxing.md
-      - explanation/durability.md
-      - explanation/audit-log.md
-      - adr/README.md
   - Contributing:
       - contributing/index.md
       - contributing/walkthrough.md
       - contributing/common-changes.md
-      - contributing/upgrading-nvflare.md
-      - contributing/upgrading-flower.md
+      - contributing/upgrading.md
+      - adr/README.md

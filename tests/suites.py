@@ -152,6 +152,7 @@ SUITES: Mapping[str, Sequence[Batch]] = {
             (
                 "docs/tutorials",
                 "docs/how-to/operator-api.md",
+                "docs/reference/task-kinds.md",
                 "examples/risk-model",
                 "examples/csv-to-adapter",
             ),

@@ -53,8 +53,11 @@ class TensorSpec(SpecModel):
     """Name, dtype and shape of one tensor."""
 
     name: TensorName
+    """The tensor's key in the safetensors file."""
     dtype: DtypeName
+    """The element type."""
     shape: Annotated[tuple[Dimension, ...], Field(min_length=1, max_length=5)]
+    """One to five dimensions."""
 
     @property
     def size_bytes(self) -> int:
@@ -84,6 +87,7 @@ class Manifest(SpecModel):
     """The tensors that every adapter of a task must have, sorted by name."""
 
     tensors: Annotated[tuple[TensorSpec, ...], Field(min_length=1, max_length=8192)]
+    """An adapter file that does not match these exactly is rejected."""
 
     @model_validator(mode="after")
     def _check_sorted_and_unique(self) -> Self:

@@ -30,8 +30,9 @@ Millionths = Annotated[int, Field(ge=1, le=1_000 * MILLION)]
 
 class _Rule(SpecModel):
     space: AggregationSpace = "factors"
+    """What is combined: the stored tensors, or LoRA's products B · A."""
     ridge_millionths: Annotated[int, Field(ge=0, le=MILLION)] = _DEFAULT_RIDGE_MILLIONTHS
-    """In the ``updates`` space, how strongly the refitted A is pulled towards the parent's; see ``refit``."""
+    """In the ``updates`` space, how strongly the refitted A is pulled towards the parent's."""
 
     @model_validator(mode="after")
     def _check_ridge(self) -> Self:
@@ -73,6 +74,7 @@ class TrimmedMean(_Rule):
 
     rule: Literal["trimmed_mean"]
     trim: Annotated[int, Field(ge=1, le=(MAX_CONTRIBUTIONS - 1) // 2)]
+    """Values to drop at each end."""
 
     @property
     def min_contributions(self) -> int:
@@ -85,7 +87,9 @@ class NormClippedMean(_Rule):
 
     rule: Literal["norm_clipped_mean"]
     max_norm_millionths: Annotated[int, Field(ge=1, le=1_000_000 * MILLION)]
+    """The longest that a change from the parent can be."""
     weights: Weights = "equal"
+    """With ``size``, proposals are weighted as by ``weighted_mean``."""
 
 
 class Krum(_Rule):
@@ -106,8 +110,11 @@ class MultiKrum(_Rule):
 
     rule: Literal["multi_krum"]
     byzantine: Annotated[int, Field(ge=0, le=(MAX_CONTRIBUTIONS - 3) // 2)]
+    """Number of malicious contributions to tolerate."""
     keep: Annotated[int, Field(ge=1, le=MAX_CONTRIBUTIONS)]
+    """Number of contributions to average."""
     weights: Weights = "equal"
+    """With ``size``, proposals are weighted as by ``weighted_mean``."""
 
     @model_validator(mode="after")
     def _check_keep(self) -> Self:
@@ -128,9 +135,11 @@ class GeometricMedian(_Rule):
 
     rule: Literal["geometric_median"]
     iterations: Annotated[int, Field(ge=1, le=64)]
+    """Number of Weiszfeld steps."""
     smoothing_millionths: Millionths
     """Lower limit on distances, in millionths of a parameter unit."""
     weights: Weights = "equal"
+    """With ``size``, proposals are weighted as by ``weighted_mean``."""
     clip_to_median: bool = False
     """First clip each change from the parent to the lower median of their norms."""
 

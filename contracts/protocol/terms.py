@@ -112,23 +112,41 @@ class Terms(BaseModel):
     """The members of the Solidity struct, in the same order as the fields."""
 
     spec_digest: Digest
+    """The spec. Building a draft computes it."""
     initial_adapter_digest: Digest
+    """The first parent. Building a draft computes it."""
     rounds: Annotated[int, Field(ge=1, le=MAX_ROUNDS)]
+    """The rounds to play, unless the task stops early. An aborted round is repeated."""
     proposers: Annotated[int, Field(ge=2, le=MAX_PROPOSERS)]
+    """The most networks that train in a round."""
     voters: Annotated[int, Field(ge=3, le=MAX_VOTERS)]
+    """The most networks that vote in a round. The task survives fewer than half as many dishonest ones."""
     min_seats: Annotated[int, Field(ge=MIN_SEATS, le=MAX_SEATS)]
+    """The seats needed to start a round, and to go on without an absent network."""
     tolerance_micronats: Annotated[int, Field(ge=0, le=MAX_TOLERANCE_MICRONATS)]
+    """How much a step towards an accepted proposal may raise a voter's loss."""
     early_stopping_rounds: Annotated[int, Field(ge=0, le=MAX_ROUNDS)]
+    """The rounds in a row without an improvement that end the task; 0 for never."""
     min_improvement_micronats: Annotated[int, Field(ge=0, le=MAX_IMPROVEMENT_MICRONATS)]
+    """The smallest fall of the loss that counts as an improvement."""
     training_s: _PhaseSeconds
+    """The time to train."""
     committing_s: _PhaseSeconds
+    """The time to score the proposals."""
     revealing_s: _PhaseSeconds
+    """The time to open a proposal, and again to reveal a vote."""
     attesting_s: _PhaseSeconds
+    """The time to attest the aggregate."""
     appeal_s: Annotated[int, Field(ge=1, le=30 * DAY_S)]
+    """The time in which the council can void a round, withhold points or waive a fine."""
     notice_s: Annotated[int, Field(ge=0, le=30 * DAY_S)]
+    """How long a network that is admitted after the task's creation waits for a seat."""
     enrolment_s: Annotated[int, Field(ge=0, le=30 * DAY_S)]
+    """How long the first round waits for all members to decide."""
     not_before_unix_s: Annotated[int, Field(ge=0, lt=_YEAR_10000_UNIX_S)]
+    """The earliest start, at most 90 days ahead."""
     gate: Address
+    """The treasury's address, or zero for a task without payments."""
 
     @field_validator("spec_digest", "initial_adapter_digest")
     @classmethod

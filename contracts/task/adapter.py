@@ -27,20 +27,21 @@ class Lora(SpecModel):
 
     ``rslora`` scales by the square root of the rank (arXiv:2312.03732). ``dora`` trains the weights'
     magnitude separately from their direction (arXiv:2402.09353).
-
-    ``trainable_token_indices`` also trains these tokens' rows in the embeddings and the output head of a
-    causal language model: ``all``, or the ids of tokens that were added after pre-training.
-
-    ``freeze_a`` trains only the B matrices (FFA-LoRA, arXiv:2403.12313), which suits differential privacy.
     """
 
     method: Literal["lora", "rslora", "dora"]
     rank: Annotated[int, Field(ge=1, le=512)]
+    """The rank of the two matrices."""
     alpha: Annotated[float, Field(gt=0, le=4096)]
+    """The update B · A is scaled by ``alpha / rank``, or for ``rslora`` by ``alpha / √rank``."""
     target_modules: TargetModules = "all_linear"
+    """The layers to adapt: suffixes such as ``q_proj``, ``all_linear`` or ``lm_head``."""
     layers_to_transform: LayerIndices = "all"
+    """The transformer blocks to adapt, counted from 0."""
     trainable_token_indices: Literal["all"] | tuple[Annotated[int, Field(ge=0, lt=1 << 24)], ...] = ()
+    """Also train these tokens' rows in the embeddings and the output head, as added tokens need."""
     freeze_a: bool = False
+    """Train only the B matrices (FFA-LoRA, arXiv:2403.12313), which suits differential privacy."""
 
     @property
     def scale(self) -> float:
@@ -60,14 +61,13 @@ class Lora(SpecModel):
 
 
 class Ia3(SpecModel):
-    """IA³ (arXiv:2205.05638): learned scaling vectors for keys, values and feed-forward activations.
-
-    ``target_modules`` lists suffixes of other linear layers to scale instead, such as ``q_proj``.
-    """
+    """IA³ (arXiv:2205.05638): learned scaling vectors for keys, values and feed-forward activations."""
 
     method: Literal["ia3"]
     target_modules: Annotated[tuple[_ModuleName, ...], Field(max_length=64)] = ()
+    """Suffixes of other linear layers to scale instead, such as ``q_proj``."""
     layers_to_transform: LayerIndices = "all"
+    """The transformer blocks to adapt, counted from 0."""
 
 
 class PromptTuning(SpecModel):
@@ -75,6 +75,7 @@ class PromptTuning(SpecModel):
 
     method: Literal["prompt_tuning"]
     num_virtual_tokens: Annotated[int, Field(ge=1, le=512)]
+    """The length of the learned prefix."""
 
 
 class PTuning(SpecModel):
@@ -85,7 +86,9 @@ class PTuning(SpecModel):
 
     method: Literal["p_tuning"]
     num_virtual_tokens: Annotated[int, Field(ge=1, le=512)]
+    """The length of the learned prefix."""
     encoder_hidden_size: Annotated[int, Field(ge=1, le=8192)] = 128
+    """The width of the prompt encoder."""
 
 
 class PrefixTuning(SpecModel):
@@ -93,6 +96,7 @@ class PrefixTuning(SpecModel):
 
     method: Literal["prefix_tuning"]
     num_virtual_tokens: Annotated[int, Field(ge=1, le=512)]
+    """The length of the learned prefix."""
 
 
 class FullFineTuning(SpecModel):

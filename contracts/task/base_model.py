@@ -19,7 +19,9 @@ class HubSource(SpecModel):
 
     kind: Literal["hub"]
     name: Annotated[str, StringConstraints(pattern=rf"^{_HUB_NAME}(/{_HUB_NAME})?$")]
+    """The repository."""
     revision: Annotated[str, StringConstraints(pattern=r"^[0-9a-f]{40}$")]
+    """The commit, as 40 hex digits."""
 
     def __str__(self) -> str:
         return f"hub:{self.name}@{self.revision}"
@@ -30,16 +32,18 @@ class PackageSource(SpecModel):
 
     kind: Literal["package"]
     name: Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9][A-Za-z0-9._\-]{0,99}$")]
+    """The package."""
 
     def __str__(self) -> str:
         return f"package:{self.name}"
 
 
 class FolderSource(SpecModel):
-    """A local folder that each party provides itself. ``name`` is an agreed label, not a path."""
+    """A local folder that each party provides itself."""
 
     kind: Literal["folder"]
     name: Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9][A-Za-z0-9._\-]{0,99}$")]
+    """An agreed label, not a path."""
 
     def __str__(self) -> str:
         return f"folder:{self.name}"
@@ -90,8 +94,11 @@ class BaseModelSpec(SpecModel):
     """
 
     source: Annotated[HubSource | PackageSource | FolderSource | NoSource, Field(discriminator="kind")]
+    """Where the model comes from."""
     digest: Digest
+    """Covers weights, configuration, tokenizer and chat template. Building a draft computes it."""
     precision: Precision = "float32"
+    """The format of the base weights in memory. Adapters are always trained in float32."""
 
     @model_validator(mode="after")
     def _check_digest(self) -> Self:

@@ -22,6 +22,7 @@ class QuantizedDelta(SpecModel):
 
     method: Literal["quantized_delta"]
     bits: Annotated[int, Field(ge=1, le=8)] = 4
+    """Bits per value, except for a proposal's LoRA factors, which take about one."""
 
 
 Compression = Annotated[NoCompression | QuantizedDelta, Field(discriminator="method")]

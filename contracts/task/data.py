@@ -156,14 +156,14 @@ class _LanguageData(_Data):
 class ChatData(_LanguageData):
     """Conversations that end with a free-form completion.
 
-    A record's loss is the mean over its completion tokens, in nats. If ``strata`` is set, every record names
-    its stratum. Otherwise all records form one. With ``reasoning``, the model also learns the
-    reasoning before each completion, in its own thinking mode.
+    A record's loss is the mean over its completion tokens, in nats.
     """
 
     kind: Literal["chat"]
     strata: Annotated[tuple[ShortName, ...], Field(min_length=2, max_length=1000)] | None = None
+    """Groups such as wards, of which every record then names one. Otherwise all records form one."""
     reasoning: bool = False
+    """Also learn the reasoning before each completion, in the model's own thinking mode."""
     multi_label: bool = False
     """Whether a completion is a set of labels, separated by semicolons. Evaluation then reports F1."""
     json_schema: dict[str, JsonValue] | None = Field(None, exclude_if=lambda schema: schema is None)
@@ -216,15 +216,16 @@ class ChoicesData(_LanguageData):
     """Classification: the model picks one of a fixed set of labels by log-probability.
 
     A record's loss is the cross-entropy over the labels, in nats, and its stratum is its label.
-    ``label_words`` maps a label to the completion that represents it (a verbalizer); by default that is the
-    label itself.
     """
 
     kind: Literal["choices"]
     prompt: Annotated[str, StringConstraints(min_length=1, max_length=10_000)] = "{text}"
+    """The user's message, in which ``{text}`` stands for the record's text."""
     too_long: Literal["skip", "cut"] = "skip"
     labels: Annotated[tuple[ShortName, ...], Field(min_length=2, max_length=1000)]
+    """The classes."""
     label_words: dict[ShortName, ShortName] | None = None
+    """The completion that represents a label (a verbalizer), if not the label itself."""
 
     @property
     def completions(self) -> tuple[str, ...]:
@@ -470,7 +471,9 @@ class ExampleRecord(SpecModel):
     """A synthetic input and its completion or label, which all networks see. It is never trained on."""
 
     text: _Text
+    """The input. Never use a real record."""
     completion: _Text
+    """The expected output, or the label."""
 
 
 def example_parts(data: Data, example: ExampleRecord) -> list[tuple[str, bool]]:

@@ -23,7 +23,9 @@ class Constraints(SpecModel):
     """The range of a column's possible values, including both ends."""
 
     minimum: float | None = None
+    """The lowest possible number."""
     maximum: float | None = None
+    """The highest possible number."""
 
     def __contains__(self, value: float) -> bool:
         return (self.minimum is None or value >= self.minimum) and (

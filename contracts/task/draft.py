@@ -85,7 +85,8 @@ class Draft(BaseModel):
     """A task as its author describes it. Any key other than the attributes is a key of the spec.
 
     Attributes:
-        model: The base model's source; None to train from scratch.
+        model: The base model: ``NAME@COMMIT`` on Hugging Face, ``package:NAME`` or ``folder:NAME``. Without
+            one, the task trains from scratch.
         rounds: The rounds to play, which the learning rate schedule and the privacy budget also cover.
         hospital_size: Records, or protected patients, at a typical hospital. With it, a key that the draft
             omits gets its recommended value. Without it, only the spec's own defaults apply.

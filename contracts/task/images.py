@@ -21,7 +21,9 @@ class IntensityWindow(SpecModel):
     """The range of values that is shown from black to white."""
 
     center: float
+    """The value that is mid-grey."""
     width: PositiveFloat
+    """The distance from black to white."""
 
     def __str__(self) -> str:
         return f"{self.low:g} to {self.low + self.width:g}"
@@ -47,9 +49,10 @@ class PixelScale(SpecModel):
 
 
 class ImageSettings(PixelScale):
-    """Also the side, in pixels, of the square to which a site resizes each image before it stores it."""
+    """The form in which a task reads images."""
 
     image_size: Annotated[int, Field(ge=MIN_IMAGE_SIZE, le=MAX_IMAGE_SIZE)]
+    """The side, in pixels, of the square to which a site resizes each image before it stores it."""
 
     @property
     def scale(self) -> PixelScale:

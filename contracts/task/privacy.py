@@ -34,7 +34,7 @@ class DifferentialPrivacy(SpecModel):
         noise_multiplier: The noise of a step.
         max_steps: The steps that a hospital takes in all rounds together.
         max_records_per_patient: Records that a step samples of a patient. It affects time, not ε.
-        vote_noise_multiplier: The noise of a validation job; see `validation_noise_multiplier`.
+        vote_noise_multiplier: The noise of a validation job.
         max_votes: The noisy votes that a spec from release 0.2.0 paid for. No site runs one.
         vote_clip_nats: Has no effect. Specs that state it keep their digests.
         statistics_noise_multiplier: The noise of a statistics job.

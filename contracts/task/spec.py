@@ -58,6 +58,7 @@ class NoOuterOptimiser(SpecModel):
     """The only value that `outer_optimiser` may have."""
 
     name: Literal["none"] = "none"
+    """No optimiser."""
 
     @model_validator(mode="before")
     @classmethod
@@ -78,19 +79,28 @@ class TaskSpec(SpecModel):
     """
 
     schema_version: Literal["collegium.task/2", "collegium.task/3"] = Field(alias="schema")
+    """The format's version."""
     name: Annotated[str, Field(pattern=r"^[a-z0-9][a-z0-9\-]{0,63}$")]
+    """The task's name: up to 64 lowercase letters, digits and hyphens."""
     purpose: Annotated[str, Field(min_length=1, max_length=300, pattern=r"^[^\x00-\x1f\x7f]*$")] | None = None
     """A one-line description of what the model is for. A hub creates no task without it."""
     plugin: Digest | None = None
     """The SHA-256 of the wheel that provides the task's kind or trainer. Each hospital must approve it."""
     base_model: BaseModelSpec
+    """The pretrained model, if any."""
     adapter: Adapter
+    """What is trained."""
     manifest: Manifest
+    """The tensors of every adapter file. Building a draft computes them."""
     initial_adapter_digest: Digest
+    """The SHA-256 of the adapter that round 1 starts from. Building a draft computes it."""
     data: Data
+    """The kind of task, and how records become examples."""
     example: ExampleRecord | None = None
     training: Training
+    """The work at each hospital."""
     privacy: DifferentialPrivacy | None = None
+    """Without it, each hospital must waive differential privacy for its data set."""
     probes: Probes | None = None
     """Public records on which voters score, instead of on their held-out patients."""
     tolerance_micronats: Annotated[int, Field(ge=0, le=2_000_000)] | None = None
@@ -98,9 +108,11 @@ class TaskSpec(SpecModel):
     min_improvement_micronats: Annotated[int, Field(ge=0, le=2_000_000)] | None = None
     """Likewise, the default for the improvement below which the task stops early."""
     aggregation: AggregationRule
+    """How a round's accepted proposals are combined."""
     outer_optimiser: NoOuterOptimiser = NoOuterOptimiser()
     """Has no effect. Specs that state it keep their digests."""
     compression: Compression = NoCompression()
+    """The form in which proposals and inner updates are sent."""
 
     @field_validator("example")
     @classmethod

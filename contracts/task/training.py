@@ -37,10 +37,14 @@ class Schedule(SpecModel):
     """
 
     warmup_steps: Annotated[int, Field(ge=0, le=100_000)] = 0
+    """The steps of linear warm-up at the start of the task."""
     # Few, so that a task cannot use them to hide a tiny learning rate from a hospital's review.
     restart_warmup_steps: Annotated[int, Field(ge=0, le=5)] = 0
+    """The shortened first steps of a new optimiser. With 3, they have ¼, ½ and ¾ of the rate."""
     shape: Literal["constant", "cosine", "linear", "warmup_stable_decay"] = "constant"
+    """The decay after the warm-up, to 10% of the peak. ``warmup_stable_decay`` falls in the last third."""
     rounds: Annotated[int, Field(ge=1, le=100_000)] | None = None
+    """The rounds until the decay ends. A draft's ``rounds`` sets it."""
 
     @model_validator(mode="after")
     def _check_rounds(self) -> Self:
@@ -100,9 +104,16 @@ class Training(SpecModel):
         gradient_averaging: Make every step an inner round, in which the sites send the gradient of one batch
             and the network's server runs the optimiser, whose state lasts for the round. All sites then take
             the steps of a site of average size. Without differential privacy, each hospital's policy must
-            allow this. With it, see ``TaskSpec.shares_noise``.
+            allow this. With it, hospitals that rely on each other share one noise.
         site_weights: Whether a network weights the sites by their capped number of examples, or equally.
         adam_epsilon: Gradients well below this give steps in proportion to their size, as in SGD.
+        batch_size: Examples per step. With differential privacy, it only states the expected batch.
+        micro_batch_size: An upper limit on the examples per pass. Within it, each site chooses.
+        learning_rate: The peak learning rate.
+        weight_decay: AdamW's weight decay.
+        max_grad_norm: The norm to which gradients are clipped; with differential privacy, each patient's.
+        gradient_checkpointing: Recompute activations to save memory.
+        seed: Seeds the initial adapter and the order of batches.
     """
 
     trainer: TrainerName = BUILTIN_TRAINER

@@ -187,7 +187,7 @@ def _check_artifacts(settings: Settings) -> Checks:
 
 def _check_chain(settings: Settings) -> Checks:
     if settings.chain_port is not None:
-        yield note("chain", "built in, so all members trust this hub: see docs/how-to/builtin-chain.md")
+        yield note("chain", "built in, so all members trust this hub: see docs/how-to/chains.md")
     with ensure_chain_runs(settings), acting_as(find_service_user(settings)):
         yield from check_chain(settings)
 

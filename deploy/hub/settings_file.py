@@ -1,11 +1,10 @@
-"""Generates hub.toml and ``docs/reference/hub-settings.md``, both from the ``Settings`` model."""
+"""Generates hub.toml from the ``Settings`` model."""
 
 import os
-import sys
 from pathlib import Path
 
 from collegium.common.cli.output import bad_input
-from collegium.common.system.settings_file import render_reference, render_toml
+from collegium.common.system.settings_file import render_toml
 from contracts.versions import HUB_SETTINGS
 from orchestrator.common.settings_file import DEFAULT_FILE, settings_file
 from orchestrator.settings import Settings
@@ -18,21 +17,6 @@ _HEAD = """\
 # A commented-out setting shows its default or an example; "" means unset.
 # The environment variable COLLEGIUM_NAME overrides the setting "name".
 # After a change, run `collegium hub doctor`, then restart the hub.
-
-"""
-_PAGE = """\
-# The hub's settings
-
-`make generate` generates this page from `orchestrator/settings.py`.
-
-The hub has one settings file, `hub.toml`, which [`collegium hub init`](../how-to/deploy-hub.md) writes.
-Commands use the
-file given by `--config`, then by `COLLEGIUM_CONFIG`, and otherwise `/etc/collegium/hub.toml`.
-
-* Relative paths are resolved against the file's folder. Unknown settings are rejected.
-* Environment variables override the file: `COLLEGIUM_RPC_URL` sets `rpc_url`, and so on.
-* Keys and tokens are stored in files that the settings name. `database_url`, `rpc_url` and `notify` may
-  hold a password, so other users must not read `hub.toml`.
 
 """
 
@@ -85,12 +69,3 @@ def initial_settings(config: Path, overrides: dict[str, object]) -> dict[str, ob
 def render_settings_file(values: dict[str, object]) -> str:
     """Render hub.toml, with every setting below its description."""
     return _HEAD + render_toml(Settings, values, HUB_SETTINGS)
-
-
-def render_settings_page() -> str:
-    """Render the settings reference in Markdown."""
-    return _PAGE + render_reference(Settings)
-
-
-if __name__ == "__main__":
-    sys.stdout.write(render_settings_page())

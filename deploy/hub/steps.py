@@ -233,7 +233,7 @@ def ensure_contracts(
                     create_chain(settings, (chain.read_relayer_address(settings), *others))
                     yield (
                         f"the built-in chain at {settings.public_url}/v1/rpc, with which all members trust "
-                        "this hub: see docs/how-to/builtin-chain.md"
+                        "this hub: see docs/how-to/chains.md"
                     )
             with ensure_chain_runs(settings), acting_as(find_service_user(settings)):
                 deployment = chain.deploy_contracts(settings, plan, gas_timeout_s)

@@ -1,5 +1,5 @@
 # A hospital's site and its REST API. The pod accepts no connections.
-# docs/how-to/kubernetes.md shows how to set it up.
+# docs/how-to/containers.md shows how to set it up.
 
 apiVersion: v1
 kind: PersistentVolumeClaim

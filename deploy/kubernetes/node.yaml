@@ -1,5 +1,5 @@
 # A network's node, its NVFlare server and its REST API.
-# docs/how-to/kubernetes.md shows how to set it up.
+# docs/how-to/containers.md shows how to set it up.
 
 apiVersion: v1
 kind: PersistentVolumeClaim

@@ -9,10 +9,19 @@ _STEP = re.compile(r"^<!-- step: ([^\n]+) -->\n```bash\n(.*?)^```$", re.MULTILIN
 
 
 class Page:
-    """A guide's steps by name. Tracks which steps were never run, and how many commands were."""
+    """A guide's steps by name. Tracks which steps were never run, and how many commands were.
 
-    def __init__(self, name: str) -> None:
-        found = _STEP.findall((DOCS / name).read_text())
+    Args:
+        name: The guide's file.
+        sections: The second-level headings below which the steps are. Default: the whole guide.
+    """
+
+    def __init__(self, name: str, *sections: str) -> None:
+        text = (DOCS / name).read_text()
+        if sections:
+            parts = dict(part.split("\n", 1) for part in text.split("\n## ")[1:])
+            text = "\n".join(parts[each] for each in sections)
+        found = _STEP.findall(text)
         self._steps = dict(found)
         assert len(self._steps) == len(found), f"two steps of {name} have one name"
         self.not_run = set(self._steps)

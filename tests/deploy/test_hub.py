@@ -20,7 +20,7 @@ from tests.support.backup_keys import RECIPIENT
 
 pytestmark = pytest.mark.timeout(1800)
 
-BACKUP_PAGE = Page("backup.md")
+BACKUP_PAGE = Page("backup.md", "The hub")
 ARTIFACT = b"an adapter"
 
 

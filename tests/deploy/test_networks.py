@@ -31,7 +31,8 @@ from tests.support.tinyproxy import CREDENTIALS
 
 pytestmark = pytest.mark.timeout(3600)
 
-OFFLINE_PAGE, MAINTENANCE_PAGE = Page("offline.md"), Page("maintenance.md")
+OFFLINE_PAGE = Page("containers.md", "Without internet access")
+MAINTENANCE_PAGE = Page("backup.md", "A node or a hospital")
 DIRECT, PROXIED = NETWORKS = ("aurora", "boreas")
 MODEL = "/srv/random-llama"
 INSTALL_HOSPITAL = "deploy/install.sh hospital"

@@ -27,6 +27,7 @@ from tests.support.paths import REPOSITORY
 pytestmark = pytest.mark.timeout(1500)
 
 PAGE = Page("pilot.md")
+MAINTENANCE_PAGE = Page("backup.md", "A node or a hospital")
 HOSPITALS = ("aurora", "boreas")
 MAX_STEPS = 15
 PATIENTS = 1000
@@ -152,7 +153,7 @@ def test_single_hospital_is_one_service_of_three_users(pilot: Pilot) -> None:
 
 
 def test_single_hospital_upgrades_both_roles(pilot: Pilot) -> None:
-    machine, upgrade = pilot["boreas"], Page("maintenance.md")["upgrade"]
+    machine, upgrade = pilot["boreas"], MAINTENANCE_PAGE["upgrade"]
     machine.follow(upgrade.replace("deploy/install.sh", "true"), ROLES="node hospital")
     assert wait_for(machine, "status", ".problems == []")["name"] == "boreas"
     assert read_property(machine, "ActiveState") == {"active"}
@@ -169,7 +170,7 @@ def test_single_hospital_renews_its_key_with_an_invite(pilot: Pilot) -> None:
 
 
 def test_single_hospital_is_restored_onto_a_new_machine(pilot: Pilot, tmp_path: Path) -> None:
-    old, page = pilot["boreas"], Page("maintenance.md")
+    old, page = pilot["boreas"], MAINTENANCE_PAGE
     key = wait_for(old, "status", ".problems == []")["key_fingerprint"]
     recipient = old.follow(page["key"], ROLE="node").strip()
     old.follow(page["node backup"] + page["hospital backup"], RECIPIENT=recipient)

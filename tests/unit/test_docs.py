@@ -1,7 +1,8 @@
-"""The commands, options and repository paths that the documentation and the product's messages name exist."""
+"""The commands, options, paths and pages that the documentation and the product's messages name exist."""
 
 import json
 import re
+import subprocess
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
@@ -105,6 +106,25 @@ def test_every_repository_path_exists() -> None:
         if not _NOT_IN_THE_REPOSITORY.search(path) and not any(any(root.glob(path)) for root in _ROOTS)
     ]
     assert not missing, "\n".join(missing)
+
+
+def test_every_cited_page_section_and_decision_record_exists() -> None:
+    """MkDocs checks only the links within the site, but not those of examples, messages and comments."""
+    search = ["git", "grep", "-IoE", r"docs/[a-z0-9/-]+\.md(#[a-z0-9_-]+)?|ADR [0-9]{4}"]
+    citations = subprocess.run(search, cwd=REPOSITORY, capture_output=True, text=True, check=True).stdout
+    assert [line for line in citations.splitlines() if not _is_documented(line.partition(":")[2])] == []
+
+
+def _is_documented(citation: str) -> bool:
+    if citation.startswith("ADR "):
+        return any(REPOSITORY.glob(f"docs/adr/{citation[4:]}-*.md"))
+    path, _, anchor = citation.partition("#")
+    if not (page := REPOSITORY / path).exists():
+        return False
+    headings = re.findall(r"^#+ (.*)", page.read_text(), re.MULTILINE)
+    return not anchor or anchor in (
+        re.sub(r"[^\w -]", "", each.lower()).replace(" ", "-") for each in headings
+    )
 
 
 def test_every_module_exists() -> None:

@@ -49,7 +49,9 @@ class Site(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid")
 
     name: SiteName
+    """The hospital's name in the network."""
     data_folder: Path | None = None
+    """The folder with its records, for `simulator`."""
     policy_file: Path | None = None
     """The hospital's policy. Without one, each job gets the default policy and a new state folder."""
     state_folder: Path | None = None

@@ -276,18 +276,6 @@ def stop_when_changed(path: Path, needs_restart: Callable[[], bool], error_type:
     threading.Thread(target=watch, daemon=True).start()
 
 
-def render_reference(model: type[BaseModel]) -> str:
-    """Render a model's settings as a Markdown table."""
-    rows = ["| setting | default | description |", "|---|---|---|"]
-    for name, field in _documented_fields(model):
-        if field.is_required():
-            default = "required"
-        else:
-            default = "none" if field.default is None else f"`{_toml(field.default)}`"
-        rows.append(f"| `{name}` | {default} | {_description(field)} |")
-    return "\n".join(rows) + "\n"
-
-
 def _load_current(path: Path, file_format: Format, text: str | None = None) -> dict[str, Any]:
     document = _load_toml(path, text)
     tag, role = (

@@ -59,4 +59,4 @@ def restore_chain(settings: Settings, saved: bytes) -> str:
         if not saved.startswith(current):
             raise bad_input(f"{file} contradicts the backup: move it away if it is damaged", "damaged_chain")
         install_file(file, saved, PRIVATE_MODE)
-    return "the chain as of the backup: nodes that saw later blocks stop (see docs/how-to/builtin-chain.md)"
+    return "the chain as of the backup: nodes that saw later blocks stop (see docs/how-to/chains.md)"

@@ -1,5 +1,5 @@
 # REST API and dashboard. Any number of pods may run; they share only PostgreSQL and the bucket.
-# docs/how-to/kubernetes.md shows how to create the secrets.
+# docs/how-to/containers.md shows how to create the secrets.
 
 apiVersion: apps/v1
 kind: Deployment

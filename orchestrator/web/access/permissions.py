@@ -1,7 +1,7 @@
 """The permission table: which roles may call which operation.
 
-Creating a route without an entry fails. Tests call every operation as every role, and compare the table with
-the documentation.
+Creating a route without an entry fails. Tests call every operation as every role, and `make generate` writes
+the table into the documentation.
 """
 
 from collegium.common.web.errors import NotAllowedError

@@ -15,7 +15,7 @@ from tests.deploy.containers.site import settle_bridges
 from tests.deploy.pages import Page
 from tests.support.paths import REPOSITORY
 
-PAGE, API_PAGE = Page("kubernetes.md"), Page("operator-api.md")
+PAGE, API_PAGE = Page("containers.md", "Kubernetes"), Page("operator-api.md")
 MANIFESTS = REPOSITORY / "deploy" / "kubernetes"
 # The alias stands for the Service, and entering the pod's network for `kubectl port-forward`.
 _FUNCTIONS = """

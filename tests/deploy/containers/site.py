@@ -19,7 +19,7 @@ from tests.deploy.pages import Page
 from tests.support.local_world import draft
 from tier_local.learning.models.model_cache import resolve_source
 
-PAGE = Page("containers.md")
+PAGE = Page("containers.md", "Build the images", "Compose")
 COLLEGIUM = Path(sys.executable).with_name("collegium")
 _ADDRESS = r"0x[0-9a-fA-F]{40}"
 _ROUND_TIMEOUT_S = 900.0

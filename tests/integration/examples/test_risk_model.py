@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("forks")]
 
 def test_a_private_survival_model_exports_the_true_curves(tmp_path: Path) -> None:
     shutil.copy(REPOSITORY / "examples/survival/make_data.py", tmp_path)
-    run_page("how-to/survival.md", tmp_path)
+    run_page("reference/task-kinds.md", tmp_path)
     trained = Run.load(tmp_path / "run")
     assert trained.spec.privacy is not None
     curves = run_onnx(tmp_path / "model", [{"age": 80, "stage": "III"}, {"age": 50, "stage": "I"}])

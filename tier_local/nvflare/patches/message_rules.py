@@ -276,7 +276,7 @@ def _row(rule: MessageRule) -> str:
 _INTRODUCTION = """\
 # Messages inside a network
 
-This page lists every message that an NVFlare process of a [federation](../explanation/inner-tier.md) can
+This page lists every message that an NVFlare process of a [federation](../explanation/architecture.md) can
 handle, and who may send it to whom. Anything not listed is refused.
 `*` stands for all topics of a channel. `make generate`
 generates it from `tier_local/nvflare/patches/message_rules.py`, and `message_filter.py` enforces it.

@@ -100,12 +100,15 @@ class Grant(_PolicyModel):
     """The approval of one task: on which records, for what, how much and until when."""
 
     dataset: DatasetName
+    """The one data set that the task gets."""
     uses: Annotated[tuple[GrantedUse, ...], Field(min_length=1, max_length=4)]
+    """Training, votes (`evaluate`), counts (`statistics`) and validation."""
     rounds: Annotated[int, Field(ge=1, le=MAX_ROUNDS)]
-    """Includes the rounds under earlier grants for the task. `budgets` derives the limits on results."""
+    """The rounds to take part in, including those under earlier grants for the task."""
     expires_unix_s: Annotated[int, Field(ge=0, le=10**11)]
+    """When work on the task stops, even within a round."""
     outside_weights: Annotated[tuple[OutsideWeights, ...], Field(max_length=2)] = Field((), exclude_if=not_)
-    """Those that the hospital has accepted; see `site.weights`."""
+    """The author's weights that the hospital accepts, although its site cannot recompute them."""
     relies_on: Annotated[tuple[SiteName, ...], Field(max_length=100)] = Field((), exclude_if=not_)
     """The `peers` that the hospital trusts to add their shares of a step's noise, and to keep them secret."""
 
@@ -118,7 +121,7 @@ class Dataset(_PolicyModel):
     privacy_waived: bool = False
     """Whether approved tasks may use it without differential privacy."""
     records_digest: Digest | None = None
-    """Of its files, when they were last registered or waived; zero without any."""
+    """The digest of its files when they were last registered or waived. Other files get the defaults."""
     refresh_digests: Annotated[tuple[Digest, ...], Field(max_length=8)] = Field((), exclude_if=not_)
     """While a refresh replaces the files one by one, the mixtures that the waiver covers too."""
 
@@ -138,21 +141,24 @@ class WorkLimits(_PolicyModel):
     """Limits on the amount of training. Null means no limit; a day is a sliding 24-hour window."""
 
     max_steps_per_round: _Steps | None
+    """The highest `training.steps` of a task."""
     max_epochs_per_round: Annotated[float, Field(gt=0, le=1_000_000)] | None
+    """Passes over the records in one round."""
     max_steps_per_day: _Steps | None
+    """Steps started in any 24 hours."""
     max_steps_per_task: _Steps | None
+    """Steps ever started for one task."""
     max_epochs_per_task: Annotated[float, Field(gt=0, le=1_000_000)] | None = Field(None, exclude_if=not_)
+    """Passes over the records ever started for one task."""
 
 
 class ResourceLimits(_PolicyModel):
-    """Limits on the memory and GPU use of the site's process.
-
-    `max_memory_bytes` limits writable memory (`RLIMIT_DATA`); the memory-mapped base model does not count. A
-    `gpu_memory_fraction` of null forbids GPU use.
-    """
+    """Limits on the memory and GPU use of the site's process."""
 
     max_memory_bytes: Annotated[int, Field(ge=1 << 28, le=1 << 46)] | None
+    """Writable memory (`RLIMIT_DATA`), without the memory-mapped base model. Null uses the free memory."""
     gpu_memory_fraction: Annotated[float, Field(gt=0, le=1)] | None
+    """The share of a GPU's memory. Null forbids GPU use."""
 
 
 class TimeWindow(_PolicyModel):
@@ -161,14 +167,18 @@ class TimeWindow(_PolicyModel):
     days: Annotated[tuple[Day, ...], Field(min_length=1, max_length=7)]
     """The weekdays on which the window starts."""
     start: ClockTime
+    """The time at which it starts, such as `20:00`."""
     end: ClockTime
+    """The time at which it ends."""
 
 
 class AllowedHours(_PolicyModel):
     """The times at which work is permitted, in local time of one time zone."""
 
     time_zone: Annotated[str, StringConstraints(max_length=100), AfterValidator(_validate_time_zone)]
+    """An IANA name, such as `Europe/Berlin`."""
     windows: Annotated[tuple[TimeWindow, ...], Field(min_length=1, max_length=50)]
+    """Work is permitted within any of these."""
 
     def contains(self, now_unix_s: float) -> bool:
         """Return whether a Unix time falls within the hours in which the hospital's policy permits work."""
@@ -181,27 +191,33 @@ class PrivacyLimits(_PolicyModel):
     """The differential privacy per patient that a task must have, unless its data set has a waiver."""
 
     delta: Annotated[TargetDelta, _cap(MAX_DELTA)]
+    """The largest δ of a task, and the δ of the total. At most 1e-5."""
     max_epsilon_per_task: Annotated[float, Field(gt=0), _cap(MAX_EPSILON_PER_TASK)]
+    """The largest ε of a task. At most 10."""
     max_total_epsilon: Annotated[float, Field(gt=0), _cap(MAX_TOTAL_EPSILON)]
-    """Each patient's budget for all tasks together, whatever their data sets. It never renews."""
+    """Each patient's budget for all tasks together, whatever their data sets. At most 20; it never renews."""
 
 
 class SecureAggregation(_PolicyModel):
-    """The number of `peers` with whose updates and votes this hospital's must be summed, including itself."""
+    """The requirement that this hospital's updates and votes leave only as part of a sum."""
 
     min_sites: Annotated[int, Field(ge=MIN_MASKING_SITES)]
+    """The fewest `peers` in such a sum, including this hospital."""
 
 
 class Policy(_PolicyModel):
     """A hospital's policy. Load it with `read_policy`."""
 
     schema_version: Literal["collegium.policy/3"] = Field(alias="schema")
+    """The format's version."""
     site: SiteName
+    """This hospital's name in its network."""
     grants: dict[Digest, Grant]
     """The approved tasks, by the digests of their specs."""
     refusals: tuple[Digest, ...] = Field(default=(), exclude_if=not_)
     """The latest tasks that the hospital has refused. A task without a grant gets nothing either way."""
     datasets: dict[DatasetName, Dataset]
+    """What the hospital has declared about each data set, by its name."""
     plugins: tuple[Digest, ...] = Field(default=(), exclude_if=not_)
     """Digests of the plugins that may run."""
     workflows: tuple[PeerWorkflow, ...] = Field(default=(), exclude_if=not_)
@@ -211,6 +227,7 @@ class Policy(_PolicyModel):
     destinations: tuple[OtherDestination, ...] = Field(default=(), exclude_if=not_)
     """Permitted destinations of results, besides the consortium."""
     base_models: Digests | AnyValue
+    """The digests of the permitted base models."""
     precisions: Annotated[tuple[Precision, ...], Field(min_length=1, max_length=10)] | AnyValue
     """Numeric precisions in which a base model may be loaded."""
     trainers: Annotated[tuple[TrainerName, ...], Field(min_length=1, max_length=100)] | AnyValue
@@ -220,9 +237,11 @@ class Policy(_PolicyModel):
     work: WorkLimits
     resources: ResourceLimits
     hours: AllowedHours | None
+    """When work is permitted; null for always."""
     min_records: Annotated[int, Field(ge=1, le=10**12)]
+    """The fewest usable records with which a job runs."""
     min_group_records: Annotated[int, Field(ge=1, le=10**6)]
-    """Minimum number of records that a count or a sum may describe; see ``vote_groups``."""
+    """The fewest records that a count or a sum may describe."""
     max_replies_per_day: Annotated[int, Field(ge=1, le=10**9)] | None
     """Limit on replies that depend on records, in any 24 hours."""
     privacy: PrivacyLimits

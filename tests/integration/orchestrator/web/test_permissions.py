@@ -1,7 +1,6 @@
 """Every API operation is called as every role and checked against the ``permissions`` table."""
 
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -22,7 +21,6 @@ ARTIFACT_OPERATIONS = ("get_artifact", "get_artifact_size")
 """Allowed for all roles once the chain has made the artifact public."""
 HARMLESS_QUERIES = {"follow_events": {"after": "-1"}}
 """Queries that are rejected after the role check; a valid stream request would never end."""
-ROLES_DOCUMENT = Path("docs/reference/roles.md")
 
 
 @pytest.fixture(scope="module")
@@ -136,12 +134,3 @@ def test_rows_that_must_never_change() -> None:
 def test_route_without_a_row_cannot_be_created() -> None:
     with pytest.raises(LookupError, match="no_such_operation"):
         permissions.get_allowed_roles("no_such_operation")
-
-
-def test_the_document_shows_the_table() -> None:
-    about, _, table = ROLES_DOCUMENT.read_text().partition(f"| operation | {' | '.join(ROLES)} |\n")
-    assert table.splitlines()[1:] == [
-        f"| `{operation}` | {' | '.join('yes' if role in roles else '' for role in ROLES)} |"
-        for operation, roles in permissions.ALLOWED.items()
-    ]
-    assert set(about.partition("Without a credential")[2].split("`")[1::2]) == permissions.OPEN_OPERATIONS

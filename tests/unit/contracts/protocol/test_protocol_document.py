@@ -64,31 +64,27 @@ def structs(parameters: list[dict[str, Any]]) -> Iterator[str]:
 
 
 def listed_signatures() -> list[list[str]]:
-    """Return the lines of the page's lists of governance actions, messages, events, views and types."""
+    """Return the lines of the page's lists of governance actions, messages, events and types."""
     tail = "address target,bytes32 salt,uint64 expiry"
     ordered = [
         f"{each.CONTRACT} {each.__name__}({each.PARAMETERS},{tail})" for each in governance_actions.CALL_TYPES
     ]
     enums = (Phase, settlement.Standing, settlement.Fault)
     types = [f"enum {enum.__name__}({','.join(each.name.title() for each in enum)})" for enum in enums]
-    messages, events, views = [], [], []
+    messages, events = [], []
     for contract in DEPLOYMENT.addresses:
         for entry in abi.load(contract).abi:
             name, inputs = entry.get("name"), entry["inputs"]
             if entry["type"] == "event":
                 events.append(f"{contract} event {name}{format_parameters(inputs)}")
             elif entry.get("stateMutability") in ("view", "pure"):
-                views.append(
-                    f"{contract} view {name}{format_parameters(inputs)} "
-                    f"returns {format_parameters(entry['outputs'])}"
-                )
                 types += [f"struct {each}" for each in structs(entry["outputs"])]
             elif name != "createTask":
                 messages += [f"{contract} {name} {each}" for each in structs(inputs)]
-    return [ordered, messages, events, views, list(dict.fromkeys(types))]
+    return [ordered, messages, events, list(dict.fromkeys(types))]
 
 
-def test_page_lists_every_action_message_event_view_and_struct() -> None:
+def test_page_lists_every_action_message_event_and_struct() -> None:
     for block, lines in zip(code_blocks("text"), listed_signatures(), strict=True):
         assert set(block.splitlines()) == set(lines)
 

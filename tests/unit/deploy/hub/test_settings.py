@@ -1,4 +1,4 @@
-"""Tests for hub.toml, its reference page, and the files generated from it."""
+"""Tests for hub.toml and the files generated from it."""
 
 import re
 import subprocess
@@ -9,11 +9,10 @@ import pytest
 from collegium.common.database.engine import open_engine
 from contracts.errors import ProtocolError
 from contracts.versions import HUB_SETTINGS
-from deploy.hub.settings_file import initial_settings, render_settings_file, render_settings_page
+from deploy.hub.settings_file import initial_settings, render_settings_file
 from deploy.hub.units import render_units
 from orchestrator.common.settings_file import DEFAULT_FILE
 from orchestrator.settings import Settings, SettingsError, build_settings, load_settings
-from tests.support.paths import REPOSITORY
 from tests.support.programs import require_program
 
 SCHEMA = f'schema = "{HUB_SETTINGS.tag}"'
@@ -70,12 +69,6 @@ def test_new_file_documents_every_setting_and_its_value(config: Path) -> None:
     as_written = load_settings()
     config.write_text(re.sub(r'^#(?=\w+ = (?!""))', "", text, flags=re.MULTILINE))
     assert load_settings() == as_written
-
-
-def test_reference_page_is_current() -> None:
-    assert (REPOSITORY / "docs/reference/hub-settings.md").read_text() == render_settings_page(), (
-        "make generate"
-    )
 
 
 @pytest.mark.system

@@ -59,7 +59,7 @@ def test_patched_process_refuses_another_version(module: str, tmp_path: Path) ->
 
 @pytest.mark.parametrize("patch", PATCHES, ids=lambda path: path.name)
 def test_patch_is_in_the_upgrade_guide_and_names_existing_tests(patch: Path) -> None:
-    assert f"`{patch.name}`" in (REPOSITORY / "docs/contributing" / "upgrading-flower.md").read_text()
+    assert f"`{patch.name}`" in (REPOSITORY / "docs/contributing" / "upgrading.md").read_text()
     tests = re.findall(r"``(tests/[\w/]+\.py)``", patch.read_text())
     assert tests
     assert [test for test in tests if not (REPOSITORY / test).is_file()] == []

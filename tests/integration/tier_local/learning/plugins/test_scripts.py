@@ -213,7 +213,7 @@ def test_a_script_that_reads_columns_which_do_not_exist_is_refused(tmp_path: Pat
 
 
 def test_the_guides_commands_train_the_example(tmp_path: Path) -> None:
-    guide = (REPOSITORY / "docs/how-to/custom-trainer.md").read_text()
+    guide = (REPOSITORY / "docs/how-to/plugins.md").read_text()
     commands = guide.split("```sh\n")[1].partition("```")[0].replace("examples/", f"{REPOSITORY}/examples/")
     settings = {"PATH": f"{BIN}:{os.environ['PATH']}", "COLLEGIUM_MODEL_CACHE": str(tmp_path / "models")}
     subprocess.run(["sh", "-ec", commands], cwd=tmp_path, env=os.environ | settings, check=True)

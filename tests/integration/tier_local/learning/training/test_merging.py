@@ -77,7 +77,7 @@ def test_the_guides_command_makes_a_refused_adapter_a_base_model(base: Path, tmp
     with pytest.raises(InvalidInputError, match="collegium merge"):
         draft(base, start_from=tmp_path / "my-adapter").build(tmp_path / "refused")
     (command,) = re.findall(
-        "^collegium (merge .*)", (REPOSITORY / "docs/how-to/continue.md").read_text(), re.M
+        "^collegium (merge .*)", (REPOSITORY / "docs/how-to/language-models.md").read_text(), re.M
     )
     with chdir(tmp_path):
         assert CliRunner().invoke(app, shlex.split(command)).exit_code == 0

@@ -307,7 +307,7 @@ def test_the_subgroups_of_a_chat_task_are_its_strata() -> None:
 
 
 def test_the_guides_files_fit_together() -> None:
-    page = (Path(__file__).parents[5] / "docs/how-to/data-dictionary.md").read_text()
+    page = (Path(__file__).parents[5] / "docs/how-to/study.md").read_text()
     settings, _, mapping = map(tomllib.loads, re.findall(r"```toml\n(.*?)```", page, re.DOTALL))
     task, _ = draft(make_rows(status=lambda row: row["label"]), target="status", inputs="age,creatinine,sex")
     row = {"PATNR": 7, "ALTER": "> 89", "KREA": "100,0", "sex": "w", "status": "verstorben"}

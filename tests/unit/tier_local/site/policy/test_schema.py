@@ -72,12 +72,6 @@ def test_documented_example_is_valid(tmp_path: Path) -> None:
     assert policy.model_dump(mode="json", by_alias=True) == json.loads(example)
 
 
-def test_the_document_names_every_field_and_rule() -> None:
-    text = DOCUMENT.read_text()
-    assert [name for name in Policy.model_fields if name != "schema_version" and f"`{name}" not in text] == []
-    assert [rule.value for rule in Rule if f"`{rule.value}`" not in text] == []
-
-
 def test_digest_depends_on_content_not_formatting(tmp_path: Path) -> None:
     fields = policy_fields()
     one = read_policy(write(tmp_path / "one.json", json.dumps(fields)))

@@ -24,7 +24,7 @@ from tier_local.learning.training.learner import Learner
 
 pytestmark = pytest.mark.slow
 
-GUIDE = (REPOSITORY / "docs" / "how-to" / "serve.md").read_text()
+GUIDE = (REPOSITORY / "docs" / "how-to" / "language-models.md").read_text()
 EXPORT, SERVE = map(shlex.split, re.findall(r"```sh\n(.*?)```", GUIDE, re.DOTALL))
 (REQUEST,) = re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL)
 TEXTS = ["aaaa", "bbbb", "cccc"]
