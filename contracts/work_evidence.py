@@ -1,6 +1,6 @@
 """Evidence of new work: whether a network's updates agree with the others' in what nobody could have copied.
 
-``docs/explanation/votes.md`` explains the rule. The caller passes the accepted proposals of each
+``docs/explanation/votes.md`` explains the idea. The caller passes the accepted proposals of each
 closed round that is not voided, because only those files are kept. The results are bit-identical on every
 machine (see ``exact_products``). Memory and time per round do not depend on the number of rounds.
 
