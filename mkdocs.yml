@@ -14,6 +14,8 @@ theme:
       scheme: slate
       primary: teal
 
+extra_css: [style.css]
+
 plugins:
   - search
   - include-markdown
