@@ -54,8 +54,8 @@ def is_last_round_open(tasks: list[dict[str, Any]]) -> bool:
 
 def visit(target: Target, browse: Callable[[Page], None]) -> None:
     """Sign in as the admin, in a browser that runs only meanwhile, so that it does not slow the demo down."""
-    token = target.layout.tokens / "admin"
-    link = subprocess.check_output([COLLEGIUM, "admin", "dashboard-link", "--token-file", token, "--json"])
+    options = ["--url", target.hub_url, "--token-file", str(target.layout.tokens / "admin"), "--json"]
+    link = subprocess.check_output([COLLEGIUM, "admin", "dashboard-link", *options])
     with running_chromium() as browser:
         tabs = Tabs(browser)
         page = tabs.open(target.hub_url, viewport=VIEWPORT, device_scale_factor=2)
