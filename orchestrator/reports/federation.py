@@ -27,7 +27,7 @@ Activity = Literal[
     "voting",
     "waiting",
     "ready",
-    "validating",
+    "not_training",
     "finished",
     "connected",
     "member",
@@ -43,7 +43,7 @@ _BY_CAUSE: Mapping[str, Activity] = {
     "hospitals_not_ready": "preparing",
     "hospitals_refused": "refused",
     "notice_period": "waiting",
-    "statistics_only": "validating",
+    "statistics_only": "not_training",
 }
 """The waits that have an activity of their own. Any other is `blocked`."""
 

@@ -68,6 +68,9 @@ def visit(target: Target, browse: Callable[[Page], None]) -> None:
 
 def save_overview(page: Page, folder: Path) -> None:
     expect(page.locator("[data-hospital][data-activity=training]").first).to_be_visible()
+    board = page.locator(".board").first.bounding_box()
+    assert board is not None
+    page.set_viewport_size({"width": VIEWPORT["width"], "height": int(board["y"] + board["height"])})
     save(page, folder / "overview.png")
 
 

@@ -201,6 +201,7 @@ def test_a_private_task_has_no_curve_but_a_complete_model_card(tmp_path: Path) -
     assert "ε ≤ 8.00, δ = 1e-05" in card
     assert message("noise-limit", epsilon="8.00") in card
     assert message("limitation-not_scored") in card
+    assert message("validation-unfunded") in card
     assert message("noise-not_reported") not in card
     scenario.database.close()
 
