@@ -7,7 +7,7 @@ from orchestrator.identity.single_sign_on import RoleGrant
 from orchestrator.web.access.api_limits import Limits
 
 if TYPE_CHECKING:
-    from orchestrator.identity.oidc import OidcProvider
+    from collegium.common.access.oidc import OidcProvider
 
 NODE_GAS_DAILY = 500_000
 """Enough for about ten key rotations or revocations."""

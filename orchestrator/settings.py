@@ -30,7 +30,7 @@ from orchestrator.options import ARTIFACT_DAILY_BYTES, ARTIFACT_RETENTION_DAYS, 
 from orchestrator.web.access.api_limits import Limits
 
 if TYPE_CHECKING:
-    from orchestrator.identity.oidc import OidcProvider
+    from collegium.common.access.oidc import OidcProvider
 
 _WEI_PER_GWEI = 10**9
 _READ_BY_ROOT = (
@@ -220,7 +220,7 @@ class Settings(BaseSettings):
         if self.oidc_issuer is None:
             return None
         # Only hubs with single sign-on need Authlib loaded.
-        from orchestrator.identity.oidc import OidcProvider
+        from collegium.common.access.oidc import OidcProvider
 
         secret_file = _require_setting(self.oidc_client_secret_file, "oidc_client_secret_file")
         with _attribute_errors_to("oidc_client_secret_file"):

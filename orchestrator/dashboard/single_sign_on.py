@@ -1,26 +1,25 @@
 """Routes for single sign-on with the consortium's OpenID Connect provider."""
 
-import hmac
 import secrets
 from typing import TYPE_CHECKING, Annotated
 
 from fastapi import APIRouter, Query, Request
 from fastapi.responses import Response
 
+from collegium.common.access.single_sign_on import OidcAttempt
 from collegium.common.web.audit_context import set_audit_caller
 from collegium.common.web.errors import NotAllowedError, NotFoundError, UnauthenticatedError, UnavailableError
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.rendering import render
 from orchestrator.dashboard.sign_in import render_sign_in_page, render_signed_in_page
 from orchestrator.identity.sessions import SessionService
-from orchestrator.identity.single_sign_on import OidcAttempt, find_grant
 from orchestrator.identity.users import UserService
 from orchestrator.options import AppOptions
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.services import Services, ServicesDep
 
 if TYPE_CHECKING:
-    from orchestrator.identity.oidc import OidcProvider
+    from collegium.common.access.oidc import OidcProvider
 
 ATTEMPT_COOKIE = "collegium_sign_in"
 ATTEMPT_TTL_S = 600
@@ -84,12 +83,9 @@ def finish_single_sign_on(
 def _authenticate(
     provider: "OidcProvider", secret: str, code: str, state: str, issuer: str | None, services: Services
 ) -> Principal:
-    attempt = OidcAttempt.from_secret(secret)
-    if not secret or not code or not hmac.compare_digest(state.encode(), attempt.state.encode()):
-        raise UnauthenticatedError("this sign-in has expired or was started in another browser; try again")
-    user = provider.finish(attempt, _redirect_url(services), code, issuer)
+    user = provider.finish(OidcAttempt.resume(secret, code, state), _redirect_url(services), code, issuer)
     try:
-        grant = find_grant(services[AppOptions].roles, user)
+        grant = user.find_role(services[AppOptions].roles)
     except NotAllowedError:
         services[UserService].revoke_provider_access(user)
         raise

@@ -7,6 +7,7 @@ from typing import Annotated, Literal
 from pydantic import Field
 from sqlalchemy import delete, select
 
+from collegium.common.access.single_sign_on import OidcIdentity
 from collegium.common.web.audit_context import set_audit_caller
 from collegium.common.web.errors import ConflictError, NotAllowedError, NotFoundError, UnprocessableError
 from collegium.common.web.keyset import Key, Page
@@ -17,7 +18,7 @@ from orchestrator.common.clock import WallClock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.identity import revocation
 from orchestrator.identity.sessions import SESSION_S, add_link
-from orchestrator.identity.single_sign_on import OidcIdentity, RoleGrant
+from orchestrator.identity.single_sign_on import RoleGrant
 from orchestrator.identity.tables import PasskeyRecord, SessionRecord, UserRecord
 from orchestrator.web.access import permissions
 from orchestrator.web.access.principal import Principal

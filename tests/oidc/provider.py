@@ -10,8 +10,8 @@ from pathlib import Path
 
 import httpx
 
+from collegium.common.access.oidc import OidcProvider
 from deploy.consortium.deployed.ports import reserve_port
-from orchestrator.identity.oidc import OidcProvider
 from orchestrator.identity.single_sign_on import parse_grant
 
 CLIENT_SECRET = "a secret of the tests' own provider"

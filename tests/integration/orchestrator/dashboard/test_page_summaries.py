@@ -11,6 +11,7 @@ from fastapi.testclient import TestClient
 from sqlalchemy import delete, update
 
 from collegium.common.access.audit_log import AuditLogRow
+from collegium.common.access.single_sign_on import OidcIdentity
 from contracts.api.identity import Role
 from contracts.api.ledger import IntentStatus
 from contracts.api.lineage import hash_aggregate_inputs
@@ -44,7 +45,7 @@ from orchestrator.governance.council.rules import INTENT_PREFIX
 from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.enrolment.service import EnrolmentService
 from orchestrator.identity.sessions import SessionService
-from orchestrator.identity.single_sign_on import OidcIdentity, RoleGrant
+from orchestrator.identity.single_sign_on import RoleGrant
 from orchestrator.identity.tables import PasskeyRecord
 from orchestrator.identity.users import UserService
 from orchestrator.models.service import list_newest_models

@@ -9,6 +9,7 @@ from fastapi.testclient import TestClient
 from typer.testing import CliRunner
 
 from collegium.cli.main import app
+from collegium.common.access.single_sign_on import OidcIdentity
 from collegium.common.web.errors import NotAllowedError, UnauthenticatedError
 from contracts.protocol.governance_actions import Admit, Dismiss
 from contracts.protocol.messages import Rotation
@@ -17,7 +18,7 @@ from orchestrator.governance.enrolment.service import EnrolmentService
 from orchestrator.governance.enrolment.tables import InviteRecord
 from orchestrator.identity.revocation import collect_issuers
 from orchestrator.identity.sessions import SESSION_S, SessionService
-from orchestrator.identity.single_sign_on import OidcIdentity, RoleGrant
+from orchestrator.identity.single_sign_on import RoleGrant
 from orchestrator.identity.tables import PasskeyRecord, TokenRecord, UserRecord
 from orchestrator.identity.tokens import TokenCreateRequest, TokenService
 from orchestrator.identity.users import UserCreateRequest, UserService

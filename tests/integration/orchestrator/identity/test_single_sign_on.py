@@ -19,15 +19,16 @@ from fastapi.testclient import TestClient
 from joserfc import jwt
 from joserfc.jwk import RSAKey
 
+from collegium.common.access.oidc import OidcProvider
+from collegium.common.access.single_sign_on import OidcAttempt, OidcIdentity
 from collegium.common.web.errors import ApiError, UnauthenticatedError, UnavailableError
 from orchestrator.app import create_app
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.common.clock import SystemClock
 from orchestrator.dashboard.html_route import SESSION_COOKIE
 from orchestrator.dashboard.single_sign_on import ATTEMPT_COOKIE
-from orchestrator.identity.oidc import OidcProvider
 from orchestrator.identity.sessions import SessionService
-from orchestrator.identity.single_sign_on import OidcAttempt, OidcIdentity, RoleGrant, parse_grant
+from orchestrator.identity.single_sign_on import RoleGrant, parse_grant
 from orchestrator.identity.users import UserService
 from orchestrator.options import AppOptions
 from tests.oidc.provider import CLIENT_SECRET, NODE, ROLES, provider_at, running_provider

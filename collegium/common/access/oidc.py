@@ -18,10 +18,10 @@ from joserfc.errors import JoseError
 from joserfc.jwk import KeySet
 from pydantic import BaseModel, ConfigDict, ValidationError
 
+from collegium.common.access.single_sign_on import OidcAttempt, OidcIdentity
 from collegium.common.http.client import open_client
 from collegium.common.system.clock_skew import MAX_CLOCK_SKEW_S
 from collegium.common.web.errors import UnauthenticatedError, UnavailableError
-from orchestrator.identity.single_sign_on import OidcAttempt, OidcIdentity
 
 _TIMEOUT_S = 10.0
 _MAX_TOKEN_CHARACTERS = 16_384
@@ -40,12 +40,12 @@ class _Discovery(BaseModel):
 
 @dataclass(frozen=True)
 class OidcProvider:
-    """An OpenID Connect provider and the hub's client registration there.
+    """An OpenID Connect provider and a client's registration there.
 
     Attributes:
         issuer: The provider's issuer URL.
-        client_id: The hub's client id.
-        client_secret: The hub's client secret.
+        client_id: The client's id.
+        client_secret: The client's secret.
         role_claim: ID token claim that determines the role.
         scopes: Scopes in addition to openid, profile and email.
         allows_http: Accept endpoints without TLS, for development.
@@ -136,7 +136,7 @@ class OidcProvider:
         except ValidationError as error:
             raise UnavailableError("the identity provider's discovery document cannot be read") from error
         if found.issuer != self.issuer:
-            raise UnavailableError("the identity provider's issuer differs from oidc_issuer")
+            raise UnavailableError("the identity provider's issuer differs from the configured one")
         for url in (found.authorization_endpoint, found.token_endpoint, found.jwks_uri):
             if urlsplit(url).scheme != "https" and not self.allows_http:
                 raise UnavailableError("the identity provider's addresses are not https")
