@@ -69,8 +69,8 @@ class Format:
 TASK_SPEC = Format("task", 3)
 POLICY = Format("policy", 3)
 HUB_SETTINGS = Format("hub-settings", 2)
-NODE_SETTINGS = Format("node-settings", 1)
-HOSPITAL_SETTINGS = Format("hospital-settings", 1)
+NODE_SETTINGS = Format("node-settings", 2)
+HOSPITAL_SETTINGS = Format("hospital-settings", 2)
 NODE_MESSAGES = Format("node", 2)
 """The messages between a hub and a node."""
 SITE_MESSAGES = Format("site", 2)

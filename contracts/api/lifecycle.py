@@ -12,7 +12,7 @@ from pydantic import BaseModel, ConfigDict, Field
 
 from contracts.api.base import AddressText, Name, NonNegativeInt, ResponseModel, StrictInteger
 from contracts.digests import Digest
-from contracts.protocol.terms import MAX_ROUNDS, format_unix_time
+from contracts.protocol.terms import MAX_ROUNDS, Terms, format_unix_time
 
 MAX_SITES = 100
 MAX_TASKS = 32
@@ -230,13 +230,14 @@ class Offer(LifecycleModel):
 
     `task` is null while the spec is a template, for which they are only asked for counts. `rounds` are those
     of the terms. `round` is the latest one, or 0 if the node has no seat in it. A task that the network
-    has refused `is_over` too.
+    has refused `is_over` too. `terms` are set if a hospital's approval makes the node sign them.
     """
 
     spec_digest: Digest
     plugin_digest: Digest | None = None
     task: NonNegativeInt | None
     rounds: Annotated[StrictInteger, Field(ge=1, le=MAX_ROUNDS)] = 1
+    terms: Terms | None = None
     round: NonNegativeInt = 0
     is_over: bool = False
     waits: Annotated[tuple[Wait, ...], Field(max_length=MAX_WAITS)] = ()
@@ -259,11 +260,13 @@ class OfferList(LifecycleModel):
         offers: Null until the node has sent any.
         failures: The hospital's part in the tasks whose latest job it failed, although it reported `ready`.
         node_silent_since_unix_s: Set if the server no longer hears from its node.
+        now_unix_s: The server's time, with which a site compares its own.
     """
 
     offers: Offers | None
     failures: Participations = {}
     node_silent_since_unix_s: UnixSeconds | None = None
+    now_unix_s: UnixSeconds | None = None
 
 
 class HospitalReports(LifecycleModel):

@@ -19,7 +19,7 @@ from pydantic import (
 )
 
 from contracts.errors import InvalidTaskSpecError
-from contracts.sanitize import quote, quote_all
+from contracts.sanitize import join_names, quote, quote_all
 from contracts.spec_model import SpecModel
 from contracts.task.dictionary import MAX_GROUPS, MAX_SUBGROUP_COLUMNS, Column, Subgroup
 from contracts.task.dictionary import ShortName as ShortName
@@ -106,6 +106,14 @@ class _Data(SpecModel):
         return {}
 
     @abstractmethod
+    def describe_goal(self) -> str:
+        """Return what the model learns to do, as a phrase that starts with a verb."""
+
+    @abstractmethod
+    def describe_content(self) -> str:
+        """Return what the task reads of a hospital's records, as a noun phrase."""
+
+    @abstractmethod
     def describe(self) -> list[tuple[str, str]]:
         """Return titles and texts that tell a hospital what the task reads and learns."""
 
@@ -179,12 +187,20 @@ class ChatData(_LanguageData):
         """Return any strata, as the column ``stratum``."""
         return {"stratum": self.strata} if self.strata else {}
 
+    def describe_goal(self) -> str:
+        """Say what the model learns to do."""
+        return "write responses like those in your records"
+
+    def describe_content(self) -> str:
+        """Say what the task reads."""
+        return "the full text of every prompt and response"
+
     def describe(self) -> list[tuple[str, str]]:
         """Say which parts of a conversation the model learns."""
         reasoning = ", and the reasoning before them" if self.reasoning else ""
         return [
             ("Learns", f"to write the responses in your records{reasoning}"),
-            *([] if self.json_schema is None else [("JSON Schema", quote(json.dumps(self.json_schema)))]),
+            *([] if self.json_schema is None else [("Responses", _describe_schema(self.json_schema))]),
             *self._describe_records(),
         ]
 
@@ -199,6 +215,13 @@ class ChatData(_LanguageData):
         return self
 
 
+def _describe_schema(schema: Mapping[str, JsonValue]) -> str:
+    fields = schema.get("properties")
+    return (
+        f"JSON with the fields {quote_all(tuple(fields))}" if fields and isinstance(fields, dict) else "JSON"
+    )
+
+
 class TextData(_LanguageData):
     """Continued pre-training on raw notes, without a chat template. A record's loss is its mean per token."""
 
@@ -206,6 +229,14 @@ class TextData(_LanguageData):
     template: Literal["plain"] = "plain"
     system: None = None
     labels: ClassVar[None] = None
+
+    def describe_goal(self) -> str:
+        """Say what the model learns to do."""
+        return "write text like your notes"
+
+    def describe_content(self) -> str:
+        """Say what the task reads."""
+        return "the full text of every note"
 
     def describe(self) -> list[tuple[str, str]]:
         """Say that the model learns whole notes."""
@@ -235,6 +266,14 @@ class ChoicesData(_LanguageData):
         """
         label_words = self.label_words or {}
         return tuple(label_words.get(label, label) for label in self.labels)
+
+    def describe_goal(self) -> str:
+        """Say what the model learns to do."""
+        return f"assign one of {len(self.labels)} labels to a text"
+
+    def describe_content(self) -> str:
+        """Say what the task reads."""
+        return "the full text and the label of every record"
 
     def describe(self) -> list[tuple[str, str]]:
         """List the labels and the prompt."""
@@ -319,6 +358,11 @@ class ModuleData(_Data):
         return tuple(sorted(name for name in self.subgroups if name not in self.inputs))
 
     @property
+    def stored_columns(self) -> tuple[str, ...]:
+        """All columns that a site stores for the task."""
+        return (*self.columns, *self.subgroup_columns)
+
+    @property
     def positive_label(self) -> str | None:
         """The label whose risk the model predicts, if there are two."""
         return self.labels[1] if self.labels and len(self.labels) == 2 else None
@@ -330,24 +374,31 @@ class ModuleData(_Data):
             for name in sorted(self.subgroups)
         }
 
+    def describe_goal(self) -> str:
+        """Say what the model learns to do."""
+        return (
+            f"predict the time until {quote(self.event)}" if self.event else f"predict {quote(self.target)}"
+        )
+
+    def describe_content(self) -> str:
+        """Say what the task reads."""
+        return f"{len(self.stored_columns)} columns ({quote_all(self.stored_columns)}) of every record"
+
     def describe(self) -> list[tuple[str, str]]:
-        """List the columns with their meaning, the labels, the subgroups and the options."""
-        read = (*self.columns, *self.subgroup_columns)
-        entries = [f"{quote(name)}: {self.dictionary[name]}" for name in read if name in self.dictionary]
+        """List the columns, the labels, the subgroups and the options."""
+        read = self.stored_columns
         groups = [f"{quote(name)}: {quote_all(each)}" for name, each in self.list_subgroups().items()]
         labels = f", one of {quote_all(self.labels)}" if self.labels else ""
         event = f", the time until {quote(self.event)}" if self.event else ""
-        # The shortest first, so that a long list of features hides no other option.
-        options = sorted((f"{name} = {json.dumps(value)}" for name, value in self.options.items()), key=len)
+        options = [quote(f"{name}: {_format_option(value)}", 80) for name, value in self.options.items()]
         return [
             ("Kind", self.kind),
             # Never shortened: these are what the hospital consents to.
             ("Reads", ", ".join(map(quote, read))),
             ("Learns", f"to predict {quote(self.target)}{labels}{event}"),
             *([("Positive label", quote(self.positive_label))] if self.positive_label else []),
-            *((f"Column {number}", text) for number, text in enumerate(entries, 1)),
             *([("Subgroups", "; ".join(groups))] if groups else []),
-            ("Options", quote(", ".join(options))),
+            *([("Options", join_names(options))] if options else []),
         ]
 
     @model_validator(mode="after")
@@ -388,6 +439,14 @@ class ModuleData(_Data):
             if column and column.categories and not set(groups) <= set(column.categories):
                 raise ValueError(f"the subgroups of {name!r} must be among its categories in the dictionary")
         return self
+
+
+def _format_option(value: JsonValue) -> str:
+    if isinstance(value, list) and not any(isinstance(each, list | dict) for each in value):
+        return ", ".join(map(_format_option, value)) or "none"
+    if isinstance(value, list | dict):
+        return f"{len(value)} entries"
+    return value if isinstance(value, str) else json.dumps(value)
 
 
 def _get_tag(data: object) -> str:

@@ -103,7 +103,7 @@ class Column(Notation):
         parts = [
             f"one of {quote_all(self.categories)}{other}" if self.categories else self.type,
             self.unit and f"in {quote(self.unit)}",
-            str(self.constraints),
+            str(self.constraints) and f"valid {self.constraints}",
             self.missing_values and f"missing if {quote_all(self.missing_values)}",
             self.description and quote(self.description),
         ]

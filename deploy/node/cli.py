@@ -160,7 +160,8 @@ def join(
 ) -> CommandResult:
     """Join as a single hospital: set up a node and its only site on this machine. Safe to repeat.
 
-    The site is named after the network. Node, server and site keep their own system users.
+    The site is named after the network, and the node follows its decisions about tasks. Node, server and site
+    keep their own system users.
     """
     from deploy.node import single_hospital
     from tier_local.hospital import cli as hospital_cli
@@ -177,6 +178,7 @@ def join(
         raise bad_input(f"{site.file} belongs to another network: move its folder away", "foreign_invite")
     host = (server_host or "localhost") if node.is_new else server_host
     enrolled = init(invite, rpc_url, [name] if node.is_new else None, host, shared=options).data
+    run_as_owner(node.home, type(None), lambda: single_hospital.delegate_decisions(node.file))
     if enrolled["ca_fingerprint"] is None:
         raise bad_input(f"the network's CA is missing: restore it, or set ca_folder in {node.file}", "no_ca")
     single_hospital.certify_site(node, site, name, network, enrolled["ca_fingerprint"], device)

@@ -1,12 +1,15 @@
 """A node and its only site on one machine: the site's certificate, and one systemd target for both."""
 
 import re
+from pathlib import Path
 
 from collegium.common.cli.output import bad_input
 from collegium.common.machine.commands import make_folder, run_as_owner
 from collegium.common.machine.installation import Installation
 from collegium.common.machine.units import SYSTEM_UNIT_FOLDER, write_units
+from collegium.common.system.settings_file import update_setting
 from deploy.node.setup import certify_local_hospital
+from tier_global.node.config import NodeConfig
 from tier_local.common.network import RESERVED_SITE_NAMES, SITE_NAME_PATTERN
 from tier_local.nvflare.provisioning.hospital import count_default_threads, init_hospital, render_settings
 from tier_local.nvflare.provisioning.provision import normalize_fingerprint
@@ -29,6 +32,12 @@ def derive_site_name(network: str) -> str:
     name = re.sub("[^a-z0-9]+", "-", network.lower()).strip("-")[:40]
     is_usable = re.fullmatch(SITE_NAME_PATTERN, name) and name not in {*RESERVED_SITE_NAMES, "localhost"}
     return name if is_usable else "hospital"
+
+
+def delegate_decisions(node_file: Path) -> None:
+    """Make a node follow its hospital's decisions, unless its settings already say whether it does."""
+    if "follows_hospitals" not in NodeConfig.load(node_file).model_fields_set:
+        update_setting(node_file, "follows_hospitals", True)
 
 
 def certify_site(

@@ -1,5 +1,7 @@
 """A hospital's console in Chromium, on a real site's files."""
 
+import re
+import zipfile
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -11,20 +13,26 @@ from playwright.sync_api import Page, expect
 from collegium.common.machine.api.app import create_app
 from collegium.common.machine.api.store import ApiStore
 from collegium.common.machine.api.tokens import Scope, TokenRequest
+from collegium.common.system.files import write_private
 from contracts.api.lifecycle import Offer, OfferList, Wait, WaitCause
 from contracts.task import TaskSpec
 from deploy.consortium.deployed.ports import reserve_port
 from tests.browser.chromium import NARROW, WIDE, Tabs, served, violations
+from tests.oidc.provider import CLIENT_SECRET, running_provider
 from tests.support.kind_data import make_table
 from tests.support.kind_tasks import DraftedTask, Site
+from tests.support.local_world import make_world
+from tests.support.node_settings import set_settings
+from tests.support.protocol_examples import TERMS
 from tests.support.replies import decode_success
-from tests.support.task_specs import changed
+from tests.support.task_specs import build_final_model, changed
 from tier_local.hospital.api import API
 from tier_local.site.offers import Inbox
 from tier_local.site.policy.approval import store_offered_task
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 PURPOSE, MARKUP = "Predict sepsis on admission.", "<img src=x onerror=alert(1)>"
+JOB_TIMEOUT_MS = 300_000
 
 
 @dataclass
@@ -48,6 +56,21 @@ class Console:
     def visit(self, name: str) -> None:
         self.page.get_by_role("link", name=name, exact=True).click()
         expect(self.page.locator("h1")).to_contain_text(name)
+
+    def unfold(self, title: str) -> None:
+        self.page.locator("summary", has_text=title).click()
+
+    def count_printed_pages(self) -> int:
+        return len(re.findall(rb"/Type\s*/Page\b", self.page.pdf(format="A4")))
+
+    def download(self, button: str) -> list[str]:
+        """Press a button, and return the names in the archive that the browser saves."""
+        with self.page.expect_download(timeout=JOB_TIMEOUT_MS) as started:
+            self.press(button)
+        return zipfile.ZipFile(started.value.path()).namelist()
+
+    def await_job(self, text: str) -> None:
+        expect(self.page.locator("main")).to_contain_text(text, timeout=JOB_TIMEOUT_MS)
 
     def check(self, *texts: str) -> None:
         """Assert that the page has these texts and no patient, and is accessible in both layouts."""
@@ -87,9 +110,14 @@ def test_a_reviewer_approves_and_refuses(console: Console, task: DraftedTask) ->
     console.sign_in(Scope.REVIEW)
     console.check("sepsis")
     console.visit("sepsis")
-    console.check(PURPOSE, "aurora", "lactate", "ε = 8", "Recipients")
+    console.check(PURPOSE, "aurora", "lactate", "ε = 8")
+    summary = hospital.review_task(hospital.find_offer(digest)).summary
+    expect(page.locator("main dd:visible")).to_have_text(list(summary.values()))
+    assert console.count_printed_pages() <= 2
 
-    page.get_by_label("Data set").fill("stays")
+    expect(page.get_by_label("Data set")).to_have_value("sepsis")
+    page.get_by_label("Data set").select_option("stays")
+    console.unfold("More options")
     page.get_by_label("Rounds").fill("3")
     for use in page.locator("[name=use]").all():
         use.uncheck()
@@ -100,6 +128,7 @@ def test_a_reviewer_approves_and_refuses(console: Console, task: DraftedTask) ->
     console.check("Expires", "400 records")
     assert not hospital.read_policy().approves(digest)
     console.press("Approve")
+    console.await_job("Change the decision")
     expect(page.locator("h1 .tag")).to_have_text("Approved")
     grant = hospital.read_policy().grants[digest]
     assert (grant.dataset, grant.uses, grant.rounds, grant.outside_weights) == (
@@ -115,11 +144,10 @@ def test_a_reviewer_approves_and_refuses(console: Console, task: DraftedTask) ->
 
     console.visit("Inbox")
     console.visit("no-noise")
-    page.get_by_label("Data set").fill("stays")
     console.press("Review the approval")
     console.check("cannot be approved", "Warnings", MARKUP)
     expect(page.locator("main img")).to_have_count(0)
-    expect(page.get_by_role("button", name="Approve")).to_have_count(0)
+    expect(page.get_by_role("button", name=re.compile("Approve|Waive"))).to_have_count(0)
     for name in ("Data sets", "Budget and egress", "Status and pause"):
         console.visit(name)
         expect(page.locator("main button")).to_have_count(0)
@@ -134,13 +162,13 @@ def test_a_reviewer_chooses_whom_to_rely_on(console: Console, task: DraftedTask)
     digest = console.offer(changed(task.spec, name="shared", training=training))
     console.sign_in(Scope.REVIEW)
     console.visit("shared")
-    console.page.get_by_label("Data set").fill("stays")
+    console.page.get_by_label("Data set").select_option("stays")
     console.page.get_by_label("south").check()
     console.check("east")
     console.press("Review the approval")
     console.check("Noise", "south")
     console.press("Approve")
-    console.check("Change the decision")
+    console.await_job("Change the decision")
     assert hospital.read_policy().grants[digest].relies_on == ("south",)
 
 
@@ -176,10 +204,88 @@ def test_an_operator_sees_what_happened_and_pauses(console: Console, task: Draft
     expect(console.page.locator("tbody th").last).to_have_text("1")
     console.visit("Results")
     console.check(task.spec.initial_adapter_digest, f"{result.models['personalized']['loss_nats']:.3f}")
+    expect(console.page.locator(".comparison circle")).to_have_count(len(result.models))
+    expect(console.page.locator("main button")).to_have_count(0)
     console.visit("Status and pause")
+    console.check("Disk", "Memory", f"{hospital.read_privacy_budget().total.epsilon:.2f} of 20")
     console.press("Pause the site")
     console.check("Resume the site")
     assert "paused" in hospital.read_status().problems
     console.press("Resume the site")
     expect(console.page.get_by_role("button", name="Pause the site")).to_be_visible()
     assert "paused" not in hospital.read_status().problems
+
+
+def test_a_single_hospital_takes_a_lora_task_from_offer_to_download(console: Console, tmp_path: Path) -> None:
+    page, hospital, world = console.page, console.site.hospital, make_world(tmp_path, records=200)
+    (imports := console.site.home / "import").mkdir()
+    (tmp_path / "random-llama").rename(imports / "random-llama")
+    digest = console.offer(spec := changed(world.spec, name="letters", purpose="Sort referral letters."))
+    offer = Offer(spec_digest=digest, task=1, terms=TERMS)
+    Inbox(hospital.settings.site_file()).update(OfferList(offers=(offer,)))
+    console.sign_in(Scope.POLICY)
+    console.visit("letters")
+    console.check("random-llama", "consortium's terms")
+    page.get_by_label("base model's publisher").check()
+    console.press("Review the approval")
+    console.press("Waive differential privacy")
+    console.press("Approve")
+    console.await_job("Next step")
+    page.get_by_label("Records", exact=True).set_input_files(world.hospital(1) / "train.jsonl")
+    console.press("Upload the records")
+    console.await_job("200 records are registered")
+    console.press("Done")
+    expect(page.locator("h1 .tag")).to_have_text("Ready")
+    assert hospital.read_policy().grants[digest].dataset == "letters"
+    assert console.count_printed_pages() <= 2
+
+    decode_success(console.site.deliver(spec, build_final_model(spec)))
+    console.visit("Results")
+    assert "adapter_model.safetensors" in console.download("Download the shared model")
+    console.press("Compare with training alone")
+    console.await_job("Trained here alone")
+    console.check("Shared model")
+    assert "adapter_model.safetensors" in console.download("Download the personalized model")
+    log = ApiStore(hospital.file).list_events(None, 99).items
+    assert sum(each.operation.startswith("download") and each.outcome == "done" for each in log) == 2
+
+
+def test_staff_sign_in_at_their_provider(console: Console, task: DraftedTask) -> None:
+    page, file, url = console.page, console.site.hospital.file, console.page.url
+    write_private(file.parent / "api/oidc.secret", CLIENT_SECRET)
+    # The provider's own pages ask for a font from the internet.
+    page.route("https://**", lambda route: route.abort())
+    with running_provider(url, "") as issuer:
+        oidc = {"issuer": issuer, "console_url": url, "roles": {"staff": "review"}}
+        set_settings(file, api={"port": 8110}, oidc=oidc)
+        page.goto("/?code=planted&state=planted")
+        expect(page.get_by_role("alert")).to_be_visible()
+        page.goto(f"/#/tasks/{task.spec.digest}")
+        console.check("hospital account")
+        console.press("Sign in with your hospital account")
+        page.locator("[name=login]").fill("carl")
+        page.locator("[name=password]").fill("any")
+        console.press("Sign-in")
+        console.press("Continue")
+        console.press("Refuse")
+    assert page.url == f"{url}#/tasks/{task.spec.digest}"
+    console.press("Refuse the task")
+    expect(page.locator("h1 .tag")).to_have_text("Refused")
+    store = ApiStore(file)
+    assert "(carl)" in store.list_events(None, 99).items[-1].principal
+    console.press("Sign out")
+    expect(page.get_by_label("API token")).to_be_visible()
+    assert (store.list_tokens(), page.evaluate("sessionStorage.length")) == ([], 0)
+
+
+def test_a_wide_table_prints_on_two_pages(console: Console, task: DraftedTask) -> None:
+    column = {"type": "number", "unit": "mmol/L", "description": "The first value after admission"}
+    console.sign_in(Scope.REVIEW)
+    for width in (30, 100):
+        names = [f"laboratory_value_{number}" for number in range(width)]
+        data = task.spec.data.model_dump(mode="json") | {"inputs": names, "subgroups": {}}
+        data["dictionary"] = dict.fromkeys(names, column)
+        spec = changed(task.spec, name=f"wide-{width}", data=data, privacy=None)
+        console.page.goto(f"/#/tasks/{console.offer(spec)}")
+        expect(console.page.locator("h1")).to_contain_text(spec.name)
+        assert console.count_printed_pages() == 2

@@ -29,7 +29,7 @@ pytestmark = pytest.mark.timeout(1500)
 PAGE = Page("pilot.md")
 MAINTENANCE_PAGE = Page("backup.md", "A node or a hospital")
 HOSPITALS = ("aurora", "boreas")
-MAX_STEPS = 15
+MAX_STEPS = 13
 PATIENTS = 1000
 WAIT_S = 600.0
 SERVICES = "collegium-node collegium-server collegium-node-api collegium-hospital collegium-hospital-api"
@@ -98,7 +98,7 @@ def pilot(namespaces: None, tmp_path_factory: pytest.TempPathFactory) -> Iterato
         yield created
 
 
-def test_each_hospital_gets_the_model_in_15_steps(pilot: Pilot) -> None:
+def test_each_hospital_gets_the_model_in_13_steps(pilot: Pilot) -> None:
     hub, checks = pilot["hub"], {}
     (admin,) = re.findall("0x[0-9a-fA-F]{40}", hub.follow(PAGE["council key"]))
     hub.follow(PAGE["hub"], ADMIN=admin)
@@ -118,8 +118,7 @@ def test_each_hospital_gets_the_model_in_15_steps(pilot: Pilot) -> None:
 
     def approve(machine: Machine) -> None:
         wait_for(machine, "tasks", '.items[0].state == "offered"')
-        for step in ("node approves", "hospital approves"):
-            machine.follow(PAGE[step], typed="yes\n")
+        machine.follow(PAGE["hospital approves"], typed="yes\n")
 
     at_both(pilot, approve)
 

@@ -27,11 +27,11 @@ def provider_at(issuer: str) -> OidcProvider:
 
 
 @contextmanager
-def running_provider(hub_url: str) -> Iterator[str]:
-    """Run the provider with a redirect to ``hub_url``, and yield its issuer URL."""
+def running_provider(origin: str, path: str = "/login/sso/done") -> Iterator[str]:
+    """Run the provider with a redirect to this origin and path, and yield its issuer URL."""
     port = reserve_port()
     process = subprocess.Popen(
-        ["node", str(PROVIDER), str(port), f"{hub_url}/login/sso/done", CLIENT_SECRET],
+        ["node", str(PROVIDER), str(port), origin + path, CLIENT_SECRET],
         env=os.environ | {"GROUPS": json.dumps(GROUPS)},
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,

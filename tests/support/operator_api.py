@@ -1,7 +1,9 @@
 """Clients for the REST APIs of a hospital and a node."""
 
 from pathlib import Path
+from typing import Any
 
+import httpx
 from fastapi.testclient import TestClient
 
 from collegium.common.machine.api.app import MachineApi, create_app
@@ -18,3 +20,11 @@ def authorize(settings_file: Path, scope: Scope) -> dict[str, str]:
 def open_client(api: MachineApi, settings_file: Path) -> TestClient:
     """Return an in-process client that may do everything."""
     return TestClient(create_app(api, settings_file), headers=authorize(settings_file, Scope.POLICY))
+
+
+def await_result(client: TestClient, response: httpx.Response) -> Any:
+    """Return the result of the job that a request has started, or else the error of either."""
+    if response.is_error:
+        return response.json()
+    job = client.get(response.headers["Location"], params={"wait_s": 600}).json()
+    return job["error"] or job["result"]

@@ -86,3 +86,11 @@ def test_older_settings_are_refused_until_they_are_migrated(
         assert read_settings(Settings, file, third).timeout_s == 120
     assert "# Ours." in file.read_text()
     assert (tmp_path / "node.toml.old").read_text() == old
+
+
+def test_settings_that_only_lack_newer_options_need_no_upgrade(tmp_path: Path) -> None:
+    class Settings(BaseModel):
+        minutes: int
+
+    (file := tmp_path / "node.toml").write_text('schema = "collegium.node-settings/1"\nminutes = 2\n')
+    assert read_settings(Settings, file, replace(versions.NODE_SETTINGS, version=2)).minutes == 2

@@ -62,7 +62,7 @@ def list_inventory() -> Iterator[str]:
         yield from (f"hub-api: {method.upper()} {path}" for method in methods)
     for role, operations in (("hospital", HOSPITAL_OPERATIONS), ("node", NODE_OPERATIONS)):
         yield from (f"{role}-api: {each.route}" for each in operations if each.route)
-    for route in (*app.public.routes, *app.read.routes, *app.operate.routes):
+    for route in (*app.public.routes, *app.read.routes, *app.operate.routes, *app.operate_or_review.routes):
         yield from (f"hospital-and-node-api: {method} {route.path}" for method in route.methods)
     for document in _DOCUMENTS:
         for schema in (model.model_json_schema() for model in MODELS[document]):

@@ -208,14 +208,13 @@ class Member:
             NodeRefusalError: The node has not approved the task, or its key is not the signing key on chain.
             ChainUnavailableError: The revocation did not appear on chain in time.
         """
-        if self.address not in (state := self.chain.task(task)).approved:
+        if self.address not in self.chain.task(task).approved:
             raise NodeRefusalError(
                 "not_approved",
                 f"{self.address} has signed no approval of task {task}; `collegium node refuse` keeps it so",
             )
-        if (decisions := Decisions(self.config.file)).is_approved(task, state.terms.digest):
-            # The running node has not seen its approval on chain yet, and would sign another.
-            decisions.delete(task)
+        # The running node may not have seen its approval on chain yet, and would sign another.
+        Decisions(self.config.file).mark_signed(task)
         revocation = self._submit(Revocation, self.address, self._load_registered_key(), {"task": task})
         self._wait_for_chain("revocation", lambda: self.address not in self.chain.task(task).approved)
         return revocation

@@ -57,7 +57,8 @@ class TaskStarter:
         for each in tracker.tasks:
             task, spec = each.offer.task, tracker.find_spec(each.offer.spec_digest)
             if task is not None and tracker.must_revoke(each):
-                self._start(tracker, task, "revoke the approval of task", partial(self._revoke, task))
+                work = partial(self._revoke, task, is_abandoned=each.is_abandoned)
+                self._start(tracker, task, "revoke the approval of task", work)
             elif task is not None and each.is_due:
                 self._start(tracker, task, "sign the approval of task", partial(self._sign, task))
             elif spec is not None and each.is_due:
@@ -97,14 +98,18 @@ class TaskStarter:
             log.info("signed the approval of task %d", task)
         decisions.mark_signed(task)
 
-    def _revoke(self, task: int) -> None:
-        if not Decisions((config := self._load_config()).file).is_refused(task):
+    def _revoke(self, task: int, *, is_abandoned: bool) -> None:
+        decisions = Decisions((config := self._load_config()).file)
+        if not (is_abandoned or decisions.is_refused(task)):
             return
         member = Member(config, connect_hub(config), _APPROVAL_TTL_S)
         if member.address in member.chain.task(task).approved:
             with self._nonce_lock:
                 member.revoke(task)
-            log.warning("revoked the approval of task %d, which reached the chain after its refusal", task)
+            if is_abandoned and not decisions.is_refused(task):
+                # The task stays on offer, so that a hospital can approve it again.
+                decisions.delete(task)
+            log.warning("revoked the approval of task %d, which the network has refused", task)
 
     def _report_counts(self, spec: TaskSpec) -> None:
         config, digest = self._load_config(), spec.digest

@@ -15,6 +15,7 @@ from collegium.common.hub_errors import HubError
 from collegium.common.system.clock import Clock
 from contracts.api.lifecycle import MAX_TASKS, NetworkReports, Offer, Party, Wait, WaitCause
 from contracts.errors import InvalidTaskSpecError
+from contracts.protocol.terms import Terms
 from contracts.protocol.views import TaskView
 from contracts.sanitize import sanitize_line
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
@@ -101,10 +102,10 @@ class TaskTracker:
         return self._specs.get(digest)
 
     def must_revoke(self, task: TrackedTask) -> bool:
-        """Return whether an open task's approval has reached the chain after the operator's refusal."""
+        """Return whether an open task's approval is on chain, although the network has refused it since."""
         said = self._said.get(task.offer.task or 0)
         is_signed = task.decision == "ready" and not task.offer.is_over
-        return is_signed and said is not None and said.status == "refused"
+        return is_signed and (task.is_abandoned or (said is not None and said.status == "refused"))
 
     def awaits_delivery(self, task: int) -> bool:
         """Return whether a hospital that has approved a finished task still lacks its model."""
@@ -135,6 +136,8 @@ class TaskTracker:
             tasks = self._list_tasks()
         with self._reaching("network", "offer the tasks to the hospitals", "server_unreachable"):
             self._exchange(tasks)
+        with self._reaching("network", "store the hospitals' approval", "failed"):
+            self._follow_hospitals(tasks)
         self.tasks = [self._add_waits(each) for each in tasks]
         with self._reaching("network", "store the list of tasks", "failed"):
             TaskList(tasks=self.tasks, updated_unix_s=self._now_unix_s).write(self._config.state_folder)
@@ -182,6 +185,25 @@ class TaskTracker:
             template = self._specs.get(each.offer.spec_digest) if each.offer.task is None else None
             if template and not each.offer.is_over and self._has_become_task(template, each.since_unix_s):
                 self._decisions.write(each.key, "done")
+
+    def _follow_hospitals(self, tasks: Sequence[TrackedTask]) -> None:
+        """Approve the tasks that a hospital wants, unless the operator has decided about them."""
+        for each in tasks:
+            terms, is_open = each.offer.terms, each.decision == "offered" and not each.offer.is_over
+            if terms and is_open and each.is_wanted and self._decisions.read(each.key) is None:
+                self._decisions.write(each.key, "approved", terms.digest)
+
+    def _find_delegated_terms(self, number: int) -> Terms | None:
+        """Return a task's terms, if the hospitals decide about them."""
+        terms = self._views[number].terms
+        # A hospital approves a spec, so its approval of an earlier task would pass for one of these terms.
+        is_repeat = any(
+            view.terms.spec_digest == terms.spec_digest
+            for other, view in self._views.items()
+            if other < number
+        )
+        # Whoever reviews the use of records has no say over the network's collateral.
+        return terms if self._config.follows_hospitals and not (is_repeat or terms.has_money) else None
 
     def _read_hub(self) -> None:
         self._hub_waits = {}
@@ -247,6 +269,8 @@ class TaskTracker:
             )
             for number, view in self._select_views()
         ]
+        for each in tasks:
+            each.offer = each.offer.model_copy(update={"terms": self._find_delegated_terms(int(each.key))})
         known = {each.offer.spec_digest for each in tasks}
         tasks += [
             self._describe_template(each, earlier.get(each)) for each in self._templates if each not in known

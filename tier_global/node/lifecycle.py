@@ -7,6 +7,7 @@ from typing import Self
 
 from pydantic import BaseModel
 
+from collegium.common.system.clock_skew import CLOCK_SKEW_WARNING_S
 from collegium.common.system.files import atomic_write, read_untrusted_file
 from contracts.api.lifecycle import (
     EXPECTED_CAUSES,
@@ -55,6 +56,22 @@ class TrackedTask(BaseModel):
     def key(self) -> int | str:
         """The task's number, or the template's digest."""
         return self.offer.spec_digest if self.offer.task is None else self.offer.task
+
+    @property
+    def is_wanted(self) -> bool:
+        """Whether the node follows its hospitals, and one of them has approved the task's rounds."""
+        return self.offer.terms is not None and any(
+            # Being disconnected hides that a hospital has approved only statistics.
+            own.decision in ("approved", "ready") and own.obstacle not in ("statistics_only", "not_connected")
+            for own in self.hospitals.values()
+        )
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether the node follows its hospitals, and all of them have refused the task."""
+        return self.offer.terms is not None and {own.decision for own in self.hospitals.values()} == {
+            "refused"
+        }
 
     def to_status(self, network: str | None, outage: Wait | None) -> TaskStatus:
         """Return the task's status.
@@ -151,6 +168,11 @@ def merge_reports(
     for name in network.sites:
         last = earlier.get(name, offered)
         own = reports.sites.get(name, {}).get(task.offer.spec_digest, last) if reports else last
+        if own.since_unix_s > now_unix_s + CLOCK_SKEW_WARNING_S:
+            # The hospital's clock is ahead. A wait that begins in the future would never count as stuck.
+            is_same = (own.decision, own.obstacle) == (last.decision, last.obstacle)
+            since_unix_s = min(last.since_unix_s, now_unix_s) if is_same else now_unix_s
+            own = own.model_copy(update={"since_unix_s": since_unix_s})
         if task.offer.is_over:
             own = own.model_copy(update={"obstacle": None})
         elif reports and name not in reports.connected and own.decision != "refused":
@@ -207,7 +229,7 @@ def assess_network(
             for site, own in refusers.items():
                 yield Wait(party="hospital", name=site, cause="refused", since_unix_s=own.since_unix_s)
             return
-        if task.decision == "offered":
+        if task.decision == "offered" and task.offer.terms is None:
             yield wait("decision", task.since_unix_s)
         if network.reports is None:
             yield wait("server_unreachable")

@@ -8,7 +8,7 @@ import zipfile
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from dataclasses import asdict, dataclass, replace
-from itertools import chain
+from itertools import chain, count
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar
 
@@ -25,7 +25,7 @@ from collegium.common.system.settings_file import find_settings
 from contracts.adapter.manifest import Buffer
 from contracts.api.withdrawals import WithdrawalNotice
 from contracts.digests import digest_chunks, sha256_digest
-from contracts.job import JobKind
+from contracts.job import GrantedUse, JobKind
 from contracts.task import TaskSpec
 from contracts.task.parent import read_parent
 from contracts.validation.precision import describe_precision
@@ -43,6 +43,7 @@ from tier_local.hospital.dataset_fit import (
 )
 from tier_local.hospital.datasets import DatasetProtection, Registration
 from tier_local.hospital.doctor import hospital_checks
+from tier_local.hospital.summary import TaskSummary
 from tier_local.hospital.tasks import HospitalTask, InboxView
 from tier_local.learning.data.mapping import NO_MAPPING, SiteMapping
 from tier_local.learning.data.records import (
@@ -56,7 +57,7 @@ from tier_local.learning.data.records import (
 )
 from tier_local.learning.data.rejected import REJECTED_FILE
 from tier_local.learning.evaluation.calibration import Calibration
-from tier_local.learning.evaluation.results import COMPARISON_FILE, Evaluation
+from tier_local.learning.evaluation.results import COMPARISON_FILE, FEDERATED, SHARED, Evaluation
 from tier_local.learning.plugins import store as plugins
 from tier_local.nvflare.provisioning import hospital as provisioning
 from tier_local.nvflare.provisioning.connection import CONNECTION_FILE, ConnectionState
@@ -85,11 +86,10 @@ from tier_local.site.policy.schema import (
     require_not_paused,
 )
 from tier_local.site.policy.task_review import (
+    Facts,
     Risk,
     describe_grant,
-    describe_parties,
     describe_task,
-    describe_weights,
     find_reliance_risks,
     find_risks,
 )
@@ -100,7 +100,7 @@ if TYPE_CHECKING:
     from tier_local.learning.evaluation.leakage_audit import LeakageAudit
     from tier_local.learning.tasks.check import CheckResult
 
-EXPORT_FILE = "export.zip"
+_EXPORT_FILE = "export.zip"
 _SECONDS_BETWEEN_PROGRESS = 5.0
 _EXAMPLE_PATIENTS = 1000
 _PROVENANCE_FOLDER = "dataset-checks"
@@ -155,17 +155,35 @@ class DatasetSummary(BaseModel):
 class OfferReview(HospitalTask):
     """A task's use of the hospital's records in plain language, and its risks.
 
-    Each line of `description` is `Label: text`. `conflict` says why the data set of a planned approval
-    cannot serve the task. Only the approval itself checks the stored values.
+    `summary` has five sentences by their questions, and `details` has sections of facts by their labels.
+    `default_dataset` is the one that an approval gets unless it names another. `conflict` says why the data
+    set of a planned approval cannot serve the task, and `needs_waiver` whether a waiver is what it lacks.
+    Only the approval itself checks the stored values. At a single hospital, it also accepts the `terms`.
     """
 
+    summary: Facts
+    warnings: list[Risk]
+    details: dict[str, Facts]
+    terms: list[str]
+    default_dataset: str
     planned_rounds: int
     noise_peers: list[str]
     """The hospitals on which an approval can rely for their shares of the noise."""
     has_base_model: bool
     conflict: str | None = None
-    description: list[str]
-    warnings: list[Risk]
+    needs_waiver: bool = False
+
+    def describe_fully(self) -> str:
+        """Return the whole review for a terminal."""
+        blocks = [[f"{question}: {sentence}" for question, sentence in self.summary.items()]]
+        blocks.append([f"WARNING ({risk.code}): {risk.message}" for risk in self.warnings])
+        if self.terms:
+            blocks.append(
+                ["The consortium's terms, which your approval accepts", *map("  {}".format, self.terms)]
+            )
+        for title, facts in self.details.items():
+            blocks.append([title, *(f"  {label + ':':<12} {text}" for label, text in facts.items())])
+        return "\n\n".join("\n".join(lines) for lines in blocks if lines)
 
 
 class PluginSummary(BaseModel):
@@ -348,10 +366,22 @@ class Hospital:
             for digest in dict.fromkeys([*specs, *view.policy.grants])
         ]
 
+    def name_dataset(self, spec: TaskSpec) -> str:
+        """Return the data set of a task's approval, or else a new one that is named after the task.
+
+        The task's author chooses that name, so it must not select existing records.
+        """
+        grants = self.read_policy().grants
+        if spec.digest in grants:
+            return grants[spec.digest].dataset
+        taken = {ROOT_DATASET, *self.settings.find_datasets(), *(each.dataset for each in grants.values())}
+        names = chain([spec.name], (f"{spec.name[:56]}-{number}" for number in count(2)))
+        return next(name for name in names if name not in taken)
+
     def plan_grant(
         self,
         spec: TaskSpec,
-        dataset: str,
+        dataset: str | None,
         rounds: int | None = None,
         uses: Sequence[str] | None = None,
         days: int | None = None,
@@ -376,6 +406,7 @@ class Hospital:
                 message = "this task may have been a request for counts before, so name each use"
                 raise bad_input(message, "no_use")
             uses = ["statistics"]
+        dataset = dataset or self.name_dataset(spec)
         return approval.plan_grant(spec, dataset, rounds, uses, days, outside_weights, relies_on)
 
     def read_offered_plugin(self, digest: str) -> bytes:
@@ -456,22 +487,16 @@ class Hospital:
     def review_task(self, spec: TaskSpec, grant: Grant | None = None) -> OfferReview:
         """Describe a task for the person who decides about it, with a planned grant or else its own."""
         policy = self.read_policy()
-        summary = (view := self._read_task_view()).summarize(spec.digest, spec)
-        description, warnings = describe_task(spec), find_risks(spec, policy)
-        if summary.is_feasibility:
-            description.insert(
-                0, "Stage:       Feasibility. Only counts are asked for; training needs another approval."
-            )
-        description += describe_parties(spec, self.settings.network)
-        description += describe_weights(spec, grant := grant or summary.grant)
+        status = (view := self._read_task_view()).summarize(spec.digest, spec)
+        details, warnings = describe_task(spec, grant := grant or status.grant), find_risks(spec, policy)
         offer, planned_rounds = view.inbox.offers.get(spec.digest), approval.count_planned_rounds(spec)
         if offer and offer.rounds > (grant.rounds if grant else planned_rounds):
             message = f"The network announces {offer.rounds} rounds. To take part, approve that many."
             warnings.append(Risk("more_rounds", message))
         if grant:
-            description += describe_grant(spec, grant, policy)
+            granted = details["The approval"] = describe_grant(spec, grant, policy)
             if "validate" in grant.uses:
-                description.append(f"Precision:   {self._predict_precision(spec, grant)}")
+                granted["Precision"] = self._predict_precision(spec, grant)
                 warnings += self._find_split_risks(spec, grant)
             if grant.outside_weights:
                 accepted = " and ".join(each.replace("-", " ") for each in grant.outside_weights)
@@ -488,19 +513,24 @@ class Hospital:
                 warnings.append(Risk("waived_dataset", message))
             elif spec.privacy is not None:
                 outlook, suffices = self._predict_budget(spec, grant, policy)
-                description.append(f"Budget:      {outlook}")
+                granted["Budget"] = outlook
                 if not suffices:
                     warnings.append(Risk("budget_spent", f"The privacy budget {outlook}."))
+        asked: Sequence[GrantedUse] = ["statistics"] if status.is_feasibility else approval.DEFAULT_USES
+        summary = TaskSummary(spec, self.settings.network, policy, grant.uses if grant else asked, grant)
         return OfferReview(
-            **dict(summary),
+            **dict(status),
+            summary=summary.to_facts(),
+            details=details,
+            terms=list(offer.terms.describe()) if offer and offer.terms else [],
+            default_dataset=self.name_dataset(spec),
             planned_rounds=planned_rounds,
             noise_peers=sorted(policy.peers.keys() - {policy.site}) if spec.shares_noise else [],
             has_base_model=spec.base_model.source.kind != "none",
-            description=description,
             warnings=warnings,
         )
 
-    def find_conflict(self, spec: TaskSpec, dataset: str) -> str | None:
+    def find_conflict(self, spec: TaskSpec, dataset: str) -> CommandError | None:
         """Return why a data set's protection or stored columns rule out a task's approval, if they do.
 
         No value decides this: any token can ask, about a spec that the server chose, and is not audited.
@@ -508,7 +538,7 @@ class Hospital:
         try:
             self._require_usable(spec, dataset, self.read_policy(), with_values=False)
         except CommandError as error:
-            return str(error)
+            return error
         return None
 
     def require_approvable(
@@ -531,11 +561,18 @@ class Hospital:
             raise MachineStateError(weights.OUTSIDE_START, "outside_initial_adapter")
 
     def approve_task(
-        self, spec: TaskSpec, grant: Grant, is_own_start: StartCheck = weights.is_own_start
+        self,
+        spec: TaskSpec,
+        grant: Grant,
+        is_own_start: StartCheck = weights.is_own_start,
+        seen: Policy | None = None,
     ) -> None:
-        """Give a task this grant in place of any earlier one, even if it was refused, and keep its spec."""
+        """Give a task this grant in place of any earlier one, even if it was refused, and keep its spec.
+
+        The checks can take minutes. With `seen`, this fails if the task was decided anew since that policy.
+        """
         self.require_approvable(spec, grant, is_own_start)
-        approval.approve_task(self.settings.policy_file, spec.digest, grant)
+        approval.approve_task(self.settings.policy_file, spec.digest, grant, seen)
         approval.store_offered_task(self.settings.state_folder, spec, approved=None)
 
     def refuse_task(self, digest: str) -> None:
@@ -741,11 +778,11 @@ class Hospital:
 
     def find_results(self, digest: str) -> Path:
         """Return the folder with the hospital's own models for a task, which `collegium.Run` can open."""
-        if not (folder := self._get_results_folder(digest)).exists():
+        if not self._has_results(digest):
             raise UnknownItemError(
                 f"the hospital has no models for the task {digest}: personalize its model first"
             )
-        return folder
+        return self._get_results_folder(digest)
 
     def read_comparison(self, digest: str) -> Evaluation:
         """Return the result of a task's last `personalize`."""
@@ -766,32 +803,57 @@ class Hospital:
         self._require_plugin(run.spec)
         progress(f"recalibrating {adapter or run.default_adapter}")
         fitted = run.recalibrate(file, mapping=mapping.to_tables(), adapter=adapter)
-        (run.folder / EXPORT_FILE).unlink(missing_ok=True)
+        self.get_export_file(digest).unlink(missing_ok=True)
         return fitted
+
+    def get_export_file(self, digest: str) -> Path:
+        """Return where `export_model` puts a task's model."""
+        return self._get_results_folder(digest) / _EXPORT_FILE
+
+    def require_exportable(self, digest: str, adapter: str | None) -> None:
+        """Raise unless the hospital has this model. Before `personalize`, it has only the delivered one."""
+        if adapter not in (None, SHARED) or self._has_results(digest):
+            self.find_results(digest)
+        else:
+            self._require_delivered(spec := self.find_approved(digest))
+            next(self._iter_final_model(spec))
 
     def export_model(
         self, digest: str, adapter: str | None, progress: Callable[[str], None], *, merged: bool
     ) -> None:
-        """Export one of the hospital's own models to `EXPORT_FILE` among the task's results."""
+        """Export one of the hospital's own models, or without those the delivered one, as a zip archive."""
+        from tier_local.learning.models import model_cache
         from tier_local.learning.run import Run
 
-        run = Run.load(self.find_results(digest), self.settings.model_cache)
-        self._require_plugin(run.spec)
-        progress(f"exporting {adapter or run.default_adapter}")
-        # After a failure, nobody must take an earlier export for this one.
-        (run.folder / EXPORT_FILE).unlink(missing_ok=True)
-        with (
-            tempfile.TemporaryDirectory() as out,
-            atomic_writer(run.folder / EXPORT_FILE, is_private=True) as file,
-            zipfile.ZipFile(file, "w") as archive,
-        ):
+        self.require_exportable(digest, adapter)
+        target, cache = self.get_export_file(digest), self.settings.model_cache
+        with tempfile.TemporaryDirectory() as scratch:
+            if self._has_results(digest):
+                run = Run.load(target.parent, cache)
+            else:
+                run, adapter = (
+                    Run.create(Path(scratch, "run"), self.find_offer(digest), model_cache=cache),
+                    None,
+                )
+                run.add_adapter(FEDERATED, mmap_chunks(self._iter_final_model(run.spec)))
+            self._require_plugin(run.spec)
+            progress(f"exporting {adapter or run.default_adapter}")
+            # After a failure, nobody must take an earlier export for this one.
+            target.unlink(missing_ok=True)
+            base, model = None, run.spec.base_model
+            if not (merged or run.spec.adapter.method == "full" or model.source.kind == "hub"):
+                # Under its bare name, PEFT would load whatever Hugging Face has that is called so.
+                base = str(model_cache.find(model, cache))
             try:
-                exported = run.export(out, adapter=adapter, merged=merged)
+                exported = run.export(Path(scratch, "model"), adapter=adapter, merged=merged, base=base)
             except PluginError:
                 # More roles may read a job's error than may download the weights that the plugin got.
                 raise PluginError("the plugin's export failed; `collegium export` shows why") from None
-            for path in sorted(exported.rglob("*")):
-                archive.write(path, path.relative_to(out))
+            for folder in (target.parent.parent, target.parent):
+                folder.mkdir(mode=0o700, exist_ok=True)
+            with atomic_writer(target, is_private=True) as file, zipfile.ZipFile(file, "w") as archive:
+                for path in sorted(exported.rglob("*")):
+                    archive.write(path, path.relative_to(exported))
 
     def fetch_model(self, spec: TaskSpec, copy: Path | None, progress: Callable[[str], None]) -> Path | None:
         """Download a task's base model, or take it from `copy`; verify it, and return its folder."""
@@ -1068,6 +1130,9 @@ class Hospital:
                 f"the delivered model is unusable: {error.strerror or error}; ask your network for the file"
             )
             raise MachineStateError(message, "invalid_model") from error
+
+    def _has_results(self, digest: str) -> bool:
+        return (self._get_results_folder(digest) / COMPARISON_FILE).exists()
 
     def _get_results_folder(self, digest: str) -> Path:
         return self.file.with_name(provisioning.RESULTS_FOLDER) / digest

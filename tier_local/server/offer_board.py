@@ -100,7 +100,12 @@ class OfferBoard:
             is_silent = self._now_unix_s() - self._posted_unix_s > MAX_NODE_SILENCE_S
             since_unix_s = int(self._posted_unix_s) if is_silent else None
             failures = {digest: each for (name, digest), each in self._failures.items() if name == site}
-            return OfferList(offers=self._offers, failures=failures, node_silent_since_unix_s=since_unix_s)
+            return OfferList(
+                offers=self._offers,
+                failures=failures,
+                node_silent_since_unix_s=since_unix_s,
+                now_unix_s=int(self._now_unix_s()),
+            )
 
     def record_outcome(self, spec_digest: str, heartbeats: Iterable[SiteHeartbeat]) -> None:
         """Note which of the ready sites failed in a task's latest job, and which did not."""

@@ -71,6 +71,7 @@ class InboxState(BaseModel):
         templates: The tasks that were ever offered for counts alone.
         contact_unix_s: When the site last heard from its server, to within half a minute.
         node_silent_since_unix_s: Set if the server no longer hears from its node.
+        clock_ahead_s: By how much the site's clock was ahead of the server's at that contact.
     """
 
     offers: dict[Digest, Offer] = {}
@@ -79,6 +80,7 @@ class InboxState(BaseModel):
     templates: set[Digest] = set()
     contact_unix_s: UnixSeconds | None = None
     node_silent_since_unix_s: UnixSeconds | None = None
+    clock_ahead_s: int | None = None
 
     def may_be_template(self, digest: str) -> bool:
         """Return whether a task may have been offered for counts alone. No flood of offers hides that."""
@@ -186,6 +188,7 @@ class Inbox:
         state.failures, state.node_silent_since_unix_s = response.failures, response.node_silent_since_unix_s
         if abs((now_unix_s := int(self._now_unix_s())) - (state.contact_unix_s or 0)) >= _REFRESH_INTERVAL_S:
             state.contact_unix_s = now_unix_s
+            state.clock_ahead_s = None if response.now_unix_s is None else now_unix_s - response.now_unix_s
         if has_changed := before != self._open.keys():
             # Before saving, which fails on a full disk.
             self._forget_closed_tasks()

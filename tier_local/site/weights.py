@@ -4,21 +4,16 @@ Whoever chooses the weights that a site trains can make its update a copy of sin
 parent is beyond a site's checks, and only noise limits what it extracts.
 """
 
-from functools import partial
-from pathlib import Path
-
 import numpy as np
 
 from collegium.common.system.files import atomic_write
-from collegium.common.system.isolation import TIMED_OUT, IsolatedCallError, Spawn, call_isolated
 from contracts.adapter.manifest import Tensors
 from contracts.digests import digest_chunks
 from contracts.errors import InvalidAdapterError
 from contracts.task import TaskSpec
 from contracts.task.base_model import NoSource
 from contracts.task.data import is_builtin_kind
-from tier_local.common.errors import InnerRoundError, InvalidInputError, JobFailedError, PolicyRefusalError
-from tier_local.common.files import mmap_file
+from tier_local.common.errors import InvalidInputError, PolicyRefusalError
 from tier_local.common.rules import Rule
 from tier_local.learning.models.model_cache import model_path
 from tier_local.learning.plugins.store import find_kind_plugin
@@ -40,7 +35,6 @@ OUTSIDE_START = (
 )
 _MAX_ROUNDING_ERROR = 1e-4
 """Relative to a value's size plus its tensor's root mean square, so a tensor of zeros must be exact."""
-_SUBPROCESS_TIMEOUT_S = 240
 
 
 def require_known_weights(
@@ -86,28 +80,6 @@ def is_own_start(site: SiteFile, spec: TaskSpec, initial: Tensors | None = None)
         marker.parent.mkdir(mode=0o700, exist_ok=True)
         atomic_write(marker, b"", is_private=True)
     return is_own
-
-
-def is_own_start_in_subprocess(site: SiteFile, spec: TaskSpec, initial_file: Path | None = None) -> bool:
-    """Run `is_own_start` for a service, which must neither keep PyTorch loaded nor die of a huge model."""
-    compare = partial(_is_own_start_file, site, spec, initial_file)
-    try:
-        return call_isolated(compare, bool, Spawn("initial adapter"), _SUBPROCESS_TIMEOUT_S)
-    except IsolatedCallError as error:
-        if error.code == TIMED_OUT:
-            raise JobFailedError(
-                "recomputing the initial adapter takes too long for a request; "
-                "run `collegium hospital approve`"
-            ) from None
-        raise JobFailedError(f"the initial adapter cannot be recomputed: {error}") from None
-
-
-def _is_own_start_file(site: SiteFile, spec: TaskSpec, file: Path | None) -> bool:
-    initial = spec.manifest.decode(mmap_file(file), digest=spec.initial_adapter_digest) if file else None
-    try:
-        return is_own_start(site, spec, initial)
-    except InnerRoundError as error:
-        raise IsolatedCallError(str(error), "failed") from error
 
 
 def can_recompute_at_approval(site: SiteFile, spec: TaskSpec, policy: Policy) -> bool:

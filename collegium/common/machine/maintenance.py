@@ -20,7 +20,13 @@ from collegium.common.machine.commands import DECISIONS_FOLDER, make_folder, own
 from collegium.common.machine.errors import MachineStateError
 from collegium.common.machine.operations.commands import LocalCaller
 from collegium.common.machine.units import install_units
-from collegium.common.system.api_settings import API_FOLDER, DATABASE_FILE, FIRST_TOKEN_FILE, ApiSettings
+from collegium.common.system.api_settings import (
+    API_FOLDER,
+    DATABASE_FILE,
+    FIRST_TOKEN_FILE,
+    OIDC_SECRET_FILE,
+    ApiSettings,
+)
 from collegium.common.system.files import PARTIAL_PREFIX, atomic_write
 from collegium.common.system.privileges import resolve_folder
 from collegium.common.system.settings_file import Machine, default_folder, find_settings, upgrade_settings
@@ -114,8 +120,10 @@ class InstallationMaintenance:
 
 
 def add_operator_files(backup: BackupWriter, home: Path, api: ApiSettings | None) -> None:
-    """Add the operator's decisions, and the API's database and certificate."""
-    backup.add_entries(home, DECISIONS_FOLDER, f"{API_FOLDER}/{DATABASE_FILE}")
+    """Add the operator's decisions, and the API's database, client secret and certificate."""
+    backup.add_entries(
+        home, DECISIONS_FOLDER, f"{API_FOLDER}/{DATABASE_FILE}", f"{API_FOLDER}/{OIDC_SECRET_FILE}"
+    )
     if api is not None:
         backup.add_files(*(home / each for each in (api.certificate_file, api.key_file) if each))
 

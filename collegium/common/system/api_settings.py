@@ -14,6 +14,7 @@ API_FOLDER = "api"
 """The API's folder, next to the machine's settings. No sandbox of a site or of a node can read it."""
 DATABASE_FILE = "api.sqlite"
 FIRST_TOKEN_FILE = "operator.token"
+OIDC_SECRET_FILE = "oidc.secret"
 DEFAULT_API_PORTS: dict[Machine, int] = {"hospital": 8110, "node": 8111}
 
 

@@ -36,7 +36,10 @@ MachineRole = Literal["hub", "node", "hospital"]
 MIGRATIONS: dict[Format, Callable[[tomlkit.TOMLDocument], None]] = {
     replace(HUB_SETTINGS, version=2): lambda document: document.pop("webhook_key_file", None),
 }
-"""For each version of a settings format after its first, the edit that turns the one before into it."""
+"""For a version of a settings format, the edit that turns the one before into it.
+
+A version that only adds optional settings has none, and reads the files of the one before as they are.
+"""
 
 _Model = TypeVar("_Model", bound=BaseModel)
 _COMMENT_CHARACTERS = 100
@@ -225,8 +228,8 @@ def migrate_settings(path: Path, text: str, file_format: Format) -> str:
     if version == file_format.version:
         return text
     document = tomlkit.parse(text)
-    for later in range(version + 1, file_format.version + 1):
-        MIGRATIONS[replace(file_format, version=later)](document)
+    for migrate in _list_migrations(file_format, version):
+        migrate(document)
     document[SCHEMA_KEY] = file_format.tag
     return tomlkit.dumps(document)
 
@@ -236,6 +239,11 @@ def upgrade_settings(path: Path, file_format: Format) -> None:
     _load_toml(path)  # Explains an unreadable or unsafe file.
     if (migrated := migrate_settings(path, text := read_text(path), file_format)) != text:
         _overwrite(path, migrated.encode(), ".old")
+
+
+def _list_migrations(file_format: Format, version: int) -> list[Callable[[tomlkit.TOMLDocument], None]]:
+    later = (replace(file_format, version=each) for each in range(version + 1, file_format.version + 1))
+    return [MIGRATIONS[each] for each in later if each in MIGRATIONS]
 
 
 def _overwrite(path: Path, new: bytes, backup_suffix: str) -> None:
@@ -283,7 +291,8 @@ def _load_current(path: Path, file_format: Format, text: str | None = None) -> d
         file_format.name.partition("-")[0],
     )
     try:
-        file_format.require_current(tag, f"convert it with `collegium {role} upgrade`")
+        if _list_migrations(file_format, file_format.parse_version(tag)):
+            file_format.require_current(tag, f"convert it with `collegium {role} upgrade`")
     except FormatError as error:
         raise InvalidSettingsError(f"{path}, {error}", error.code) from error
     return document

@@ -134,8 +134,7 @@ def upload_dataset(
     that its records were registered for.
 
     A request needs the scope `policy` to refresh, to declare one row per person, or to replace records with
-    other ones. If the data set has records, it waits up to ten minutes for its job, and responds with the
-    job's error, such as `breaks_task`.
+    other ones.
     """
     may_replace = caller.has_scope(Scope.POLICY)
     if (one_row_per_person or refresh) and not may_replace:
@@ -148,8 +147,7 @@ def upload_dataset(
         choices = Registration(dataset, one_row_per_person, revoke_others, refresh, may_replace)
         hospital.require_registrable(spec, choices)
     check = partial(hospital.check_dataset, register=choices, mapping=SiteMapping.parse(mapping))
-    replaces = register and hospital.choose_dataset(spec, dataset) in hospital.settings.find_datasets()
-    return Deferred(partial(check, spec, file.save(), column or ()), is_awaited=replaces)
+    return Deferred(partial(check, spec, file.save(), column or ()))
 
 
 @Operation(

@@ -23,7 +23,7 @@ from contracts.digests import Digest
 from contracts.task import TaskSpec
 from tier_local.common.errors import InvalidInputError, PluginError
 from tier_local.common.files import DEFAULT_CACHE, USER_CACHE, mmap_file
-from tier_local.hospital.hospital import EXPORT_FILE, FinalModel, Hospital
+from tier_local.hospital.hospital import FinalModel, Hospital
 from tier_local.hospital.operations.inputs import MappingText, TaskDigest, choose_task
 from tier_local.learning.data.mapping import SiteMapping
 from tier_local.learning.evaluation.calibration import Calibration
@@ -243,7 +243,7 @@ def recalibrate_run(
     command="model DIGEST --export",
     scope=Scope.POLICY,
     audit="export the model of task {digest}",
-    output=lambda hospital, digest: f"wrote {hospital.find_results(digest) / EXPORT_FILE}",
+    output=lambda hospital, digest: f"wrote {hospital.get_export_file(digest)}",
 )
 def export_model(
     hospital: Hospital,
@@ -251,14 +251,22 @@ def export_model(
     adapter: OwnModel = None,
     merged: Annotated[bool, InUrl("Merge the adapter into the base model.")] = False,
 ) -> Deferred[None]:
-    """Export one of the hospital's own models for PEFT, Transformers or ONNX, as a zip archive."""
-    hospital.find_results(digest)
+    """Export a task's model for PEFT, Transformers or ONNX, as a zip archive.
+
+    Before `personalize`, that is the shared model which the network has delivered.
+    """
+    hospital.require_exportable(digest, adapter)
     return Deferred(partial(hospital.export_model, digest, adapter, merged=merged))
 
 
-@Operation(route="GET /v1/tasks/{digest}/export", command=None, scope=Scope.POLICY)
+@Operation(
+    route="GET /v1/tasks/{digest}/export",
+    command=None,
+    scope=Scope.POLICY,
+    audit="download the model of task {digest}",
+)
 def download_export(hospital: Hospital, digest: TaskDigest) -> Path:
     """Download the latest export. The model can reveal records: keep it in the hospital."""
-    if not (file := hospital.find_results(digest) / EXPORT_FILE).exists():
+    if not (file := hospital.get_export_file(digest)).exists():
         raise UnknownItemError(f"export a model first: POST /v1/tasks/{digest}/export")
     return file

@@ -33,6 +33,7 @@ from tier_local.common.files import read_spec
 from tier_local.hospital.hospital import Hospital, HospitalStatus, hash_policy
 from tier_local.hospital.operations.inputs import OptionalTask, SpecFile, find_current_task, pin_task
 from tier_local.hospital.pause import pause_site, resume_site
+from tier_local.hospital.resources import Resources, WarningCode, measure_resources
 from tier_local.nvflare.provisioning.hospital import redeem_invite
 from tier_local.nvflare.provisioning.invites import HospitalInvite
 from tier_local.site.policy import egress
@@ -45,6 +46,16 @@ class Paused(BaseModel):
     """A site that is paused, but whose status cannot be read. `GET /v1/status` says why."""
 
     problems: list[Literal["paused", "invalid_installation"]]
+
+
+class FullStatus(HospitalStatus):
+    """The state of a site with its resources. It can work if `problems` is empty, even with `warnings`.
+
+    `progress` is that of its latest job. `key_fingerprint` is what other hospitals pin as a peer's key.
+    """
+
+    warnings: list[WarningCode]
+    resources: Resources
 
 
 class SiteLog(BaseModel):
@@ -60,11 +71,13 @@ def get_own_token(caller: Caller) -> Token:
     return caller.token
 
 
-def _format_status(result: HospitalStatus, hospital: Hospital) -> str:
+def _format_status(result: FullStatus, hospital: Hospital) -> str:
     state = ", ".join(result.problems).replace("_", " ") or "ready"
     lines = [f"{result.name} in {result.network}, version {result.version}: {state}"]
     if result.connection.detail:
         lines.append(sanitize_line(result.connection.detail))
+    lines += result.resources.describe()
+    lines += (f"warning: {each.replace('_', ' ')}" for each in result.warnings)
     if progress := result.progress:
         lines.append(f"latest job: {progress.stage}, {progress.done} of {progress.total} {progress.unit}")
     if result.key_fingerprint:
@@ -77,9 +90,10 @@ def _format_status(result: HospitalStatus, hospital: Hospital) -> str:
 @Operation(
     route="GET /v1/status", command="status", scope=Scope.READ, for_reviewers=True, output=_format_status
 )
-def get_status(hospital: Hospital) -> HospitalStatus:
-    """Show whether the site can work, its connection, its key, and the progress of its latest job."""
-    return hospital.read_status()
+def get_status(hospital: Hospital) -> FullStatus:
+    """Show whether the site can work: its connection, key, latest job, resources, budget and clock."""
+    status, resources = hospital.read_status(), measure_resources(hospital)
+    return FullStatus(**dict(status), warnings=resources.list_warnings(), resources=resources)
 
 
 @Operation(

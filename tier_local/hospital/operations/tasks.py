@@ -1,7 +1,9 @@
 """A hospital's decisions about tasks, and about the plugins that they bring."""
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
+from pathlib import Path
 from typing import Annotated
 
 from pydantic import Field
@@ -25,7 +27,7 @@ from contracts.task import TaskSpec
 from contracts.task.plugin import MAX_PLUGIN_BYTES
 from tier_local.common.files import mmap_file
 from tier_local.common.network import SiteName
-from tier_local.hospital.hospital import Hospital, OfferReview, PluginSummary
+from tier_local.hospital.hospital import Hospital, OfferReview, PluginSummary, StartCheck
 from tier_local.hospital.operations import datasets, models
 from tier_local.hospital.operations.inputs import SpecFile, TaskDigest, pin_task
 from tier_local.hospital.tasks import HospitalTask
@@ -34,7 +36,7 @@ from tier_local.learning.plugins.store import parse_wheel, read_wheel
 from tier_local.site import weights
 from tier_local.site.offers import get_plugin_file
 from tier_local.site.policy.approval import MAX_DAYS
-from tier_local.site.policy.schema import DatasetName, Grant, OutsideWeights
+from tier_local.site.policy.schema import DatasetName, Grant, OutsideWeights, Policy
 
 PluginDigest = Annotated[Digest, InUrl("The digest of the plugin's wheel.")]
 
@@ -45,7 +47,10 @@ class GrantChoices:
 
     dataset: Annotated[
         DatasetName | None,
-        InUrl("The data set, new or existing, that the task gets; `default` is the data folder."),
+        InUrl(
+            "The data set that the task gets; `default` is the data folder. "
+            "Default: that of its approval, or else a new one with the task's name."
+        ),
     ] = None
     use: Annotated[
         list[GrantedUse] | None,
@@ -75,8 +80,6 @@ class GrantChoices:
 
     def plan(self, hospital: Hospital, spec: TaskSpec) -> Grant:
         """Return the grant, with the defaults for this task."""
-        if self.dataset is None:
-            raise bad_input("`dataset` is missing: name the data set that the task gets", "no_dataset")
         return hospital.plan_grant(
             spec, self.dataset, self.rounds, self.use, self.days, self.accept_weights, self.rely_on
         )
@@ -94,16 +97,20 @@ def list_tasks(hospital: Hospital, caller: Caller) -> ListPage[HospitalTask]:
 
 @Operation(route="GET /v1/tasks/{digest}", command=None, scope=Scope.READ, for_reviewers=True)
 def review_task(hospital: Hospital, digest: TaskDigest, choices: GrantChoices) -> OfferReview:
-    """Describe what an offered task would do with the records, and its risks.
+    """Say in five sentences what an offered task would do with the records, with its risks and details.
 
-    With the parameters of an approval, the description includes what that would grant.
+    With the parameters of an approval, it describes what that would grant.
     """
     spec = hospital.find_offer(digest)
     if choices == GrantChoices():
         return hospital.review_task(spec)
     grant = choices.plan(hospital, spec)
-    conflict = hospital.find_conflict(spec, grant.dataset)
-    return hospital.review_task(spec, grant).model_copy(update={"conflict": conflict})
+    review = hospital.review_task(spec, grant)
+    if (conflict := hospital.find_conflict(spec, grant.dataset)) is None:
+        return review
+    return review.model_copy(
+        update={"conflict": str(conflict), "needs_waiver": conflict.code == "privacy_required"}
+    )
 
 
 def _confirm_approval(
@@ -116,23 +123,40 @@ def _confirm_approval(
 ) -> dict[str, object]:
     if yes and digest is None and spec is None:
         raise bad_input("--yes needs DIGEST or --spec: otherwise the server would choose what you approve")
-    if records is not None:
-        if choices.dataset in hospital.settings.find_datasets():
-            # The site could start on the old records before the new ones replace them.
-            remedy = "omit --records, or replace them with `collegium hospital dataset`"
-            raise bad_input(f"{choices.dataset} has records: {remedy}", "dataset_exists")
-        hospital.require_own_data_folder()
     spec = spec or hospital.find_offer(digest)
     task, grant = pin_task(hospital, digest, spec), choices.plan(hospital, spec)
+    if records is not None:
+        if grant.dataset in hospital.settings.find_datasets():
+            # The site could start on the old records before the new ones replace them.
+            remedy = "omit --records, or replace them with `collegium hospital dataset`"
+            raise bad_input(f"{grant.dataset} has records: {remedy}", "dataset_exists")
+        hospital.require_own_data_folder()
     review = hospital.review_task(spec, grant)
-    warnings = [f"WARNING ({risk.code}): {risk.message}" for risk in review.warnings]
-    print_status("\n".join([*review.description, "", *warnings]))
+    print_status(review.describe_fully() + "\n")
     if not yes:
         # Only the approval recomputes the initial adapter, because the site remembers the result.
         hospital.require_approvable(spec, grant, lambda *_: True)
         print_status("Compare the digest and the rounds with those that the consortium's council signed.")
         confirm(f"let {review.name} use the data set {grant.dataset} of {hospital.settings.name}")
     return task | {"grant": grant}
+
+
+def _approve(
+    hospital: Hospital,
+    spec: TaskSpec,
+    grant: Grant,
+    seen: Policy,
+    file: Path | None,
+    progress: Callable[[str], None],
+) -> OfferReview:
+    progress("checking the records and the initial adapter")
+    hospital.approve_task(spec, grant, _build_start_check(spec, file), seen)
+    return hospital.review_task(spec)
+
+
+def _build_start_check(spec: TaskSpec, file: Path | None) -> StartCheck:
+    initial = spec.manifest.decode(mmap_file(file), digest=spec.initial_adapter_digest) if file else None
+    return partial(weights.is_own_start, initial=initial)
 
 
 @Operation(
@@ -161,29 +185,33 @@ def approve_task(
     ] = None,
     spec: TaskSpec | None = None,
     grant: Grant | None = None,
-) -> OfferReview:
-    """Grant a task some uses of one data set, new or existing. `dataset` is required.
+) -> Deferred[OfferReview]:
+    """Grant a task some uses of one data set, new or existing.
 
     The command first shows what the task does with your records and what it risks. This replaces any earlier
     approval. A task without differential privacy first needs a waiver. You must accept the weights of a base
-    model, and of an initial adapter that differs from the recomputed one.
+    model, and of an initial adapter that differs from the recomputed one. At a single hospital, the node then
+    signs the task's terms.
     """
     spec = spec or hospital.find_offer(digest)
     grant = grant or choices.plan(hospital, spec)
     file = initial_adapter.save(spec.manifest.file_bytes) if initial_adapter else None
-    initial = spec.manifest.decode(mmap_file(file), digest=spec.initial_adapter_digest) if file else None
-    is_own_start = (
-        partial(weights.is_own_start, initial=initial)
-        if caller.is_local
-        else partial(weights.is_own_start_in_subprocess, initial_file=file)
-    )
-    if records is not None and "base-model" in grant.outside_weights:
-        hospital.require_approvable(spec, grant, is_own_start)
-        models.fetch_model.perform(caller, hospital=hospital, digest=digest, spec=spec)
-    hospital.approve_task(spec, grant, is_own_start)
-    if records is not None:
+    # What needs no record fails at once, and not as a job.
+    if conflict := hospital.find_conflict(spec, grant.dataset):
+        raise conflict
+    approve = partial(_approve, hospital, spec, grant, hospital.read_policy(), file)
+    if records is None:
+        return Deferred(approve)
+
+    def approve_and_register(progress: Callable[[str], None]) -> OfferReview:
+        if "base-model" in grant.outside_weights:
+            hospital.require_approvable(spec, grant, _build_start_check(spec, file))
+            models.fetch_model.perform(caller, hospital=hospital, digest=digest, spec=spec)
+        approve(progress)
         _register_first_records(hospital, caller, spec, grant.dataset, records)
-    return hospital.review_task(spec)
+        return hospital.review_task(spec)
+
+    return Deferred(approve_and_register)
 
 
 def _register_first_records(

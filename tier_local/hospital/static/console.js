@@ -1,8 +1,9 @@
 // Sign-in, navigation and the frame around the pages. The API enforces scopes; pages only hide what it refuses.
-import { call, forgetToken, hasToken, saveToken } from "./api.js";
-import { datasets, inbox, privacy, results, site } from "./pages.js";
+import { call, endSession, forgetToken, goToProvider, hasProvider, hasToken, returnFromProvider, saveToken } from "./api.js";
+import { datasets, inbox, privacy, site } from "./pages.js";
+import { results } from "./results.js";
 import { review } from "./review.js";
-import { body, el, errorNote, field, fill } from "./ui.js";
+import { action, body, el, errorNote, field, fill } from "./ui.js";
 
 const PAGES = new Map([
   ["", { load: inbox, label: "Inbox" }],
@@ -15,24 +16,31 @@ const PAGES = new Map([
 const brand = () => el("a.brand", { href: "#/" }, el("img", { src: "/console/mark.svg", width: 28, height: 28, alt: "" }), "Collegium");
 let latest = 0;
 
-function signIn(error) {
+async function signIn(error) {
   const onsubmit = (event) => {
     event.preventDefault();
     saveToken(new FormData(event.target).get("token").trim());
     refresh();
   };
+  const errors = el("div", error && errorNote(error.message));
+  // A token must work even if single sign-on does not.
+  const isOffered = await hasProvider().catch(() => false);
   return {
     title: "Hospital console",
-    content: el("form.card", { onsubmit }, body(
-      error && errorNote(error.status === 401 ? "This token is unknown, expired or revoked." : error.message),
-      field("token", "API token", "Ask the operator of this hospital's site for one.", { type: "password" }),
-      el("button.btn.btn-primary", "Sign in"))),
+    content: el("div.card", body(
+      errors,
+      isOffered && el("div.field", action("button.btn.btn-primary", "Sign in with your hospital account", errors, goToProvider)),
+      el("form", { onsubmit },
+        field("token", isOffered ? "Or use an API token" : "API token", "Ask the operator of this hospital's site for one.", { type: "password" }),
+        el(isOffered ? "button.btn" : "button.btn.btn-primary", "Sign in")))),
   };
 }
 
 function buildSidebar(token, current) {
   const links = [...PAGES].filter(([, page]) => page.label && page.hiddenFrom !== token.scope);
-  const signOut = () => {
+  const signOut = async () => {
+    // The tab forgets the token even if the API cannot revoke it.
+    if (token.is_session) await endSession().catch(() => {});
     forgetToken();
     refresh();
   };
@@ -45,18 +53,18 @@ function buildSidebar(token, current) {
       el("div.actions", el("button.btn.btn-sm", { "data-theme-toggle": true }, "Theme"), el("button.btn.btn-sm", { onclick: signOut }, "Sign out")))));
 }
 
-async function refresh() {
+async function refresh(signInError) {
   const number = ++latest;
   const [, name = "", argument] = location.hash.split("/");
   let token, page;
   try {
     token = hasToken() && (await call("token"));
-    if (!token) page = signIn();
-    else page = PAGES.has(name) ? await PAGES.get(name).load({ argument, token, refresh }) : { title: "Page not found" };
+    if (!token) page = await signIn(signInError);
+    else page = PAGES.has(name) ? await PAGES.get(name).load({ argument, token, refresh: () => refresh() }) : { title: "Page not found" };
   } catch (error) {
     // What was pasted may be some other secret.
     if (error.status === 401 && number === latest) forgetToken();
-    page = token ? { title: "This page cannot be shown", content: errorNote(error.message) } : signIn(error);
+    page = token ? { title: "This page cannot be shown", content: errorNote(error.message) } : await signIn(error.status === 401 ? new Error("This token is unknown, expired or revoked.") : error);
   }
   // A slow page must not replace one that was opened after it.
   if (number !== latest) return;
@@ -68,5 +76,12 @@ async function refresh() {
   scrollTo(0, 0);
 }
 
-addEventListener("hashchange", refresh);
-refresh();
+// A printout has the folded sections too, except those that are marked `.screen-only`.
+let unfolded = [];
+addEventListener("beforeprint", () => {
+  unfolded = [...document.querySelectorAll("details:not([open])")];
+  for (const each of unfolded) each.open = true;
+});
+addEventListener("afterprint", () => unfolded.forEach((each) => (each.open = false)));
+addEventListener("hashchange", () => refresh());
+returnFromProvider().then(() => refresh(), refresh);

@@ -1,6 +1,6 @@
 // Each page reads the API, and returns its title, its lead and its content.
 import { call, listAll } from "./api.js";
-import { action, body, card, describeOwnWait, el, empty, facts, formatCount, formatTime, getOwnCause, listWaits, note, stateTag, table, tag } from "./ui.js";
+import { action, body, card, describeOwnWait, el, empty, facts, formatCount, formatGib, formatTime, getOwnCause, listWaits, note, stateTag, table, tag } from "./ui.js";
 
 const PROBLEMS = {
   not_connected: "The site is not connected to its network.",
@@ -8,6 +8,12 @@ const PROBLEMS = {
   no_certificate: "The site has no certificate from its network yet.",
   paused: "The site is paused, and refuses all work.",
   invalid_policy: "The site's policy is invalid.",
+  low_disk: "The disk is almost full.",
+  low_memory: "The memory is almost used up.",
+  gpu_unknown: "The GPU does not respond to nvidia-smi.",
+  low_privacy_budget: "Some patients' privacy budget is almost spent.",
+  privacy_budget_unknown: "The privacy budget cannot be read, or must be recovered.",
+  wrong_clock: "This machine's clock differs from that of the network's server. Synchronize the wrong one with NTP.",
 };
 const EVENTS = {
   egress: (entry) => [`Sent to ${entry.recipient}`,
@@ -17,16 +23,15 @@ const EVENTS = {
   retry: () => "Reused a charge under which nothing was sent",
   unmasking: (entry) => `Let the server unmask a sum over ${entry.cohort.join(", ")}`,
 };
-const METRICS = { loss_nats: "Loss (nats)", accuracy: "Accuracy", f1: "F1", auroc: "AUROC", auprc: "AUPRC", brier: "Brier score", oe_ratio: "Observed / expected", calibration_slope: "Calibration slope" };
 
-function linkTask(tasks, digest) {
+export function linkTask(tasks, digest) {
   // An author can give two tasks the same name.
   const short = el("small", digest.slice(0, 10));
   const name = tasks.find((task) => task.spec_digest === digest)?.name;
   return name ? [el("a", { href: `#/tasks/${digest}` }, name), " ", short] : short;
 }
 
-const listProblems = (status) => status.problems.map((code) => note("warn", PROBLEMS[code] ?? code));
+const listProblems = (status) => [...status.problems, ...(status.warnings ?? [])].map((code) => note("warn", PROBLEMS[code] ?? code));
 
 export async function inbox() {
   const [tasks, status] = await Promise.all([listAll("tasks"), call("status")]);
@@ -95,38 +100,16 @@ export async function privacy({ argument: cursor }) {
   };
 }
 
-function compare(title, result) {
-  const format = ({ value, low, high }) =>
-    value === null ? "–" : value.toFixed(3) + (low === null || high === null ? "" : ` [${low.toFixed(3)}, ${high.toFixed(3)}]`);
-  const rows = Object.keys(result.models[result.reference]).map((metric) => [
-    METRICS[metric] ?? metric,
-    ...Object.values(result.models).map(({ [metric]: each }) =>
-      [format(each), each.difference && el("small", `Δ ${format(each.difference)}`)]),
-  ]);
-  const notes = [
-    `${formatCount(result.records)} test records${result.patients ? ` of ${formatCount(result.patients)} patients` : ""}. Brackets are 95% intervals. Δ is the difference from "${result.reference}".`,
-    ...result.notes,
-    ...Object.entries(result.calibrations).map((entry) => entry.join(": ")),
-    ...result.relaxed_rules.map((rule) => `relaxed: ${rule}`),
-  ];
-  return card(title, table("Comparison", ["Metric", ...Object.keys(result.models)], rows), el("div.card-footer", notes.map((text) => el("div", text))));
-}
-
-export async function results() {
-  const tasks = await listAll("tasks");
-  const cards = await Promise.all(tasks.map(({ spec_digest: digest }) => call(`tasks/${digest}/comparison`).then(
-    (result) => compare(linkTask(tasks, digest), result),
-    (error) => (error.status === 404 ? null : Promise.reject(error)))));
-  const models = await Promise.all(tasks.map(({ spec_digest: digest }) => call(`tasks/${digest}/model`).then(
-    (model) => [linkTask(tasks, digest), el("code", model.digest)],
-    (error) => (error.status === 404 ? null : [linkTask(tasks, digest), error.message]))));
-  const arrived = models.some(Boolean) ? [card("Final models that have arrived", body(facts(models.filter(Boolean))),
-    el("div.card-footer", "Compare each digest with the one on the consortium's dashboard."))] : [];
-  return {
-    title: "Results",
-    lead: "Models on this hospital's test records: before training (base), trained here alone, shared by the consortium, and personalized here.",
-    content: [...arrived, ...(cards.some(Boolean) ? cards : [note("neutral", "A comparison appears once your operator has personalized a task's final model.")])],
-  };
+function describeResources({ disk, memory, gpus, epsilon, clock_ahead_s: aheadS }) {
+  const free = (each) => `${formatGib(each.free_bytes)} of ${formatGib(each.total_bytes)} free`;
+  const clock = Math.abs(aheadS) <= 2 ? "Agrees with" : `${Math.abs(aheadS)} s ${aheadS > 0 ? "ahead of" : "behind"}`;
+  return card("Resources", body(facts([
+    ["Disk", free(disk)],
+    ["Memory", free(memory)],
+    ["GPU", gpus?.length ? gpus.map((each) => el("div", `${each.name}: ${free(each)}`)) : gpus ? "None in use" : "Unknown"],
+    ["Privacy budget", epsilon ? `ε = ${epsilon.spent.toFixed(2)} of ${epsilon.limit} spent` : "Unknown"],
+    ["Clock", aheadS === null ? "Not compared yet" : `${clock} the network's server`],
+  ])));
 }
 
 export async function site({ token, refresh }) {
@@ -143,6 +126,7 @@ export async function site({ token, refresh }) {
     title: "Status and pause",
     lead: status.problems.length ? "The site cannot take part in rounds." : `The site is connected to ${status.network}.`,
     content: el("div.narrow", listProblems(status), status.connection?.detail && note("neutral", status.connection.detail),
+      status.resources && describeResources(status.resources),
       card("Pause", body(
         el("p", "A pause stops all work, even within a round. Approvals stay as they are."),
         errors,

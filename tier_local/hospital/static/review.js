@@ -1,120 +1,188 @@
 // The review of a task. An approval takes two steps, so that it grants exactly the terms that were shown.
-import { call, listAll } from "./api.js";
-import { action, body, card, choice, describeOwnWait, el, errorNote, facts, field, fill, listWaits, note, stateTag } from "./ui.js";
+import { call, find, listAll, runJob } from "./api.js";
+import { action, body, card, choice, describeOwnWait, el, errorNote, facts, field, fill, fold, formatCount, getOwnCause, listWaits, note, stateTag } from "./ui.js";
 
-// The labels of the API's description, by section. Any other is listed under "How it trains".
-const SECTIONS = {
-  "Who asks, and why": /^(Stage|Asked by|Purpose|Task|Digest)$/,
-  "What it reads": /^(Reads|Learns|Column \d+|Subgroups|Positive label|Prompt|System text|Records|Trainer reads|Plugin)$/,
-  "What leaves the hospital, and who receives it": /^(Sends|Statistics|Validation|Recipients|Masking|Privacy)$/,
-};
-const TERMS = /^(Data set|Uses|Rounds|Noise|Days needed|Expires)$/;
+const APPROVAL = "The approval";
+const MAX_PRINTED_ROWS = 30;
 const USES = [
-  ["train", "Training", "Sends model updates."],
-  ["evaluate", "Voting", "Sends the losses of proposed models."],
+  ["train", "Training", "Sends changes to the model."],
+  ["evaluate", "Voting", "Judges other networks' proposals."],
   ["statistics", "Statistics", "Sends counts."],
   ["validate", "Validation", "Sends a model's results on your patients."],
 ];
+const OUTSIDE_START = "Your site cannot recompute the weights with which this task starts, and crafted ones could copy records into an update. "
+  + "If you trust the author, go back and accept the initial adapter under More options.";
 
-const parseRows = (task) => task.description.map((line) => line.match(/^(.*?):\s*(.*)$/s).slice(1));
-const listTerms = (task) => facts(parseRows(task).filter(([label]) => TERMS.test(label)));
+const listFacts = (section) => facts(Object.entries(section));
 const listWarnings = (warnings) => warnings.map((risk) => note("warn", risk.message));
+const summarize = ({ summary }) => el("dl.summary", Object.entries(summary).map(([question, sentence]) => [el("dt", question), el("dd", sentence)]));
+const screenOnly = (content) => el("div.screen-only", content);
 
-function describe(task) {
-  // These come first in their sections, and their absence is worth saying.
-  const rows = [...new Map([["Asked by"], ["Purpose", "The author states none."], ["Privacy", "No differential privacy, so no ε."], ...parseRows(task)])];
-  const others = rows.filter(([label]) => ![TERMS, ...Object.values(SECTIONS)].some((each) => each.test(label)));
-  return [
-    Object.entries(SECTIONS).map(([title, labels]) => card(title, body(facts(rows.filter(([label]) => labels.test(label)))))),
-    card("How it trains", body(facts(others))),
-  ];
+function listDetails(task) {
+  const sections = Object.entries(task.details).filter(([title]) => title !== APPROVAL).map(([title, section]) =>
+    (Object.keys(section).length > MAX_PRINTED_ROWS ? screenOnly : (content) => content)(fold(title, listFacts(section))));
+  return [sections, task.terms.length > 0 && screenOnly(fold("The consortium's terms", el("ul.plain", task.terms.map((text) => el("li", text)))))];
 }
 
 function describePlugin(plugin, isApproved) {
   const list = (items) => (items.length ? items.map((each) => el("div", each)) : "None");
-  return card("Its plugin", body(plugin.warnings.map((text) => note("warn", text)), facts([
-    ["Name", plugin.name],
-    ["Approved", isApproved ? "Yes" : "No. Your operator must read its source, and approve it."],
-    ["Files", list(Object.keys(plugin.files))],
-    ["Locked packages", list(Object.keys(plugin.locked))],
-  ])));
+  return card(`Its plugin, ${plugin.name}`, body(
+    plugin.warnings.map((text) => note("warn", text)),
+    el("p", isApproved ? "Your hospital has approved it." : "It is not approved. Your operator must read its source, and approve it."),
+    screenOnly(fold("Its contents", facts([["Files", list(Object.keys(plugin.files))], ["Locked packages", list(Object.keys(plugin.locked))]])))));
 }
 
-function buildDecision(task, datasets, refresh) {
+function chooseDataset(task, datasets) {
+  const options = new Map([[task.default_dataset, `New: ${task.default_dataset}`]]);
+  for (const { name, records } of datasets) options.set(name, `${name} (${formatCount(records)} records)`);
+  return el("div.field",
+    el("label.form-label", { for: "dataset" }, "Data set"),
+    el("select.form-control", { id: "dataset", name: "dataset" }, [...options].map(([value, text]) => el("option", { value }, text))),
+    el("small", "A new data set gets its records after the approval."));
+}
+
+function listChoices(task, datasets) {
   const { grant } = task;
+  const accept = (name, text, hint) => choice("accept_weights", name, grant?.outside_weights?.includes(name), text, hint);
+  return [
+    chooseDataset(task, datasets),
+    task.has_base_model && accept("base-model", "I trust the base model's publisher", "A crafted model could copy records into what is sent."),
+    task.noise_peers.length > 0 && el("fieldset.field", el("legend", "Hospitals that you rely on"),
+      task.noise_peers.map((name) => choice("rely_on", name, grant?.relies_on?.includes(name), name, "It adds a share of your patients' noise."))),
+    fold("More options",
+      el("fieldset.field", el("legend", "Uses"), USES.map(([use, ...texts]) => choice("use", use, grant?.uses.includes(use) ?? (!task.is_feasibility || use === "statistics"), ...texts))),
+      field("rounds", "Rounds", "Compare with the number that the council signed.", { type: "number", min: 1, value: grant?.rounds ?? task.planned_rounds }),
+      field("days", "Days", "From today until the approval expires.", { type: "number", min: 1, value: 90 }),
+      accept("initial-adapter", "I trust the author's initial adapter", "Only needed if your site cannot recompute it.")),
+  ];
+}
+
+// `showSummary` replaces the five sentences with those of the planned approval.
+function buildDecision(task, datasets, { token, refresh }, showSummary) {
   const path = `tasks/${task.spec_digest}`;
-  const errors = el("div");
+  const status = el("div");
   const panel = el("div.card-body", { tabindex: -1 });
   const show = (...content) => {
-    fill(errors);
-    fill(panel, content, errors);
+    fill(status);
+    fill(panel, content, status);
     panel.focus();
   };
-  const confirm = (content, selector, text, target) =>
-    show(content, el("div.actions.field",
-      target && action(selector, text, errors, () => call(target, "PUT").then(refresh)),
-      el("button.btn", { type: "button", onclick: () => show(form) }, "Back")));
+  const goBack = () => {
+    showSummary(task);
+    show(form);
+  };
+  const confirm = (content, selector, text, run) =>
+    show(content, el("div.actions.field", run && action(selector, text, status, run), el("button.btn", { type: "button", onclick: goBack }, "Back")));
+
+  async function offerWaiver(dataset) {
+    const waiver = await call(`datasets/${dataset}/waiver`);
+    const mayWaive = token.scope === "policy";
+    confirm([
+      errorNote(`This cannot be approved unless the hospital waives differential privacy for ${dataset}.${mayWaive ? "" : " That needs the scope policy."}`),
+      waiver.disclosure.map((text) => el("p", text.replace(/^- /, ""))),
+    ], "button.btn.bad", "Waive differential privacy",
+    mayWaive && (() => call(`datasets/${dataset}/waiver`, "PUT", { disclosure_digest: waiver.disclosure_digest }).then(preview)));
+  }
 
   async function preview() {
     const query = new URLSearchParams(new FormData(form));
     // To the API, no use means all of them.
     if (!query.has("use")) throw new Error("Choose at least one use.");
+    const runsModel = task.has_base_model && query.getAll("use").some((use) => use !== "statistics");
+    if (runsModel && !query.getAll("accept_weights").includes("base-model")) throw new Error("The task can run only if you trust its base model's publisher.");
     const planned = await call(`${path}?${query}`);
+    showSummary(planned);
+    if (planned.needs_waiver) return offerWaiver(query.get("dataset"));
     const dataset = datasets.find((each) => each.name === query.get("dataset"));
+    const approve = (report) => runJob(report, `${path}/approval?${query}`, "PUT").then(refresh,
+      (error) => Promise.reject(error.code === "outside_initial_adapter" ? new Error(OUTSIDE_START) : error));
     confirm([
-      el("div.field", listTerms(planned)),
-      el("p", dataset ? `The data set has ${dataset.records} records.` : "The data set is new.",
-        " The approval also covers records that your operator later registers there for this task."),
+      el("div.field", listFacts(planned.details[APPROVAL])),
+      el("p", dataset ? `The data set has ${formatCount(dataset.records)} records.` : "The data set is new.",
+        " The approval also covers records that your operator later registers there for this task.",
+        task.terms.length > 0 && " It accepts the consortium's terms too."),
       listWarnings(planned.warnings.filter((risk) => !task.warnings.some((known) => known.message === risk.message))),
       planned.conflict && errorNote(`This cannot be approved: ${planned.conflict}`),
-    ], "button.btn.btn-primary", "Approve", !planned.conflict && `${path}/approval?${query}`);
+    ], "button.btn.btn-primary", "Approve", !planned.conflict && approve);
   }
 
   const onsubmit = (event) => {
     event.preventDefault();
-    preview().catch((error) => fill(errors, errorNote(error.message)));
+    preview().catch((error) => fill(status, errorNote(error.message)));
   };
-  const effect = grant ? "The approval ends, and work stops, even within a round. What was sent cannot be taken back." : "The task gets no records. You can still approve it later.";
-  const refuse = () => confirm(el("p", effect), "button.btn.bad", "Refuse the task", `${path}/refusal`);
-  const accept = (name, text, hint) => choice("accept_weights", name, grant?.outside_weights?.includes(name), text, hint);
-  const names = datasets.map((each) => each.name);
+  const effect = task.grant ? "The approval ends, and work stops, even within a round. What was sent cannot be taken back." : "The task gets no records. You can still approve it later.";
+  const refuse = () => confirm(el("p", effect), "button.btn.bad", "Refuse the task", () => call(`${path}/refusal`, "PUT").then(refresh));
   const form = el("form", { onsubmit },
-    field("dataset", "Data set", `A new name${names.length ? `, or one of: ${names.join(", ")}` : ""}.`, { value: grant?.dataset, list: "datasets" }),
-    el("datalist", { id: "datasets" }, names.map((value) => el("option", { value }))),
-    el("fieldset.field", el("legend", "Uses"), USES.map(([use, ...texts]) => choice("use", use, grant?.uses.includes(use) ?? (!task.is_feasibility || use === "statistics"), ...texts))),
-    field("rounds", "Rounds", "Compare with the number that the council signed.", { type: "number", min: 1, value: grant?.rounds ?? task.planned_rounds }),
-    field("days", "Days", "From today until the approval expires.", { type: "number", min: 1, value: 90 }),
-    el("fieldset.field", el("legend", "Weights that you trust"),
-      task.has_base_model && accept("base-model", "The base model", "Needed to run it. Only if you trust its publisher."),
-      accept("initial-adapter", "The author's initial adapter", "Only if your site cannot recompute it.")),
-    task.noise_peers.length > 0 && el("fieldset.field", el("legend", "Hospitals that you rely on"),
-      task.noise_peers.map((name) => choice("rely_on", name, grant?.relies_on?.includes(name), name, "It adds a share of your patients' noise."))),
+    listChoices(task, datasets),
     el("div.actions.field",
       el("button.btn.btn-primary", "Review the approval"),
       task.state !== "refused" && el("button.btn.bad", { type: "button", onclick: refuse }, "Refuse")));
-  fill(panel, form, errors);
+  fill(panel, form, status);
   return panel;
 }
 
-export async function review({ argument, token, refresh }) {
+// What an approved task still needs from the operator: its base model, and its data set's first records.
+function buildPreparation(task, datasets, { token, refresh }) {
+  const path = `tasks/${task.spec_digest}`;
+  const status = el("div");
+  const fetchModel = (report) => runJob(report, `${path}/base-model`, "POST");
+  if (getOwnCause(task) === "model_missing") {
+    return card("Next step", body(el("div.field", action("button.btn.btn-primary", "Fetch the base model", status, (report) => fetchModel(report).then(refresh))), status));
+  }
+  if (task.state !== "approved" || datasets.some((each) => each.name === task.grant.dataset)) return null;
+
+  async function upload(report) {
+    const values = new FormData(form);
+    if (!values.get("records").name) throw new Error("Choose a file.");
+    // The check needs the model's tokenizer.
+    if (task.has_base_model) await fetchModel(report);
+    report("uploading");
+    const query = new URLSearchParams({ register: true, one_row_per_person: values.has("single") });
+    const { usable, rejected, warnings, identifiers } = await runJob(report, `${path}/dataset?${query}`, "POST", values.get("records"));
+    const found = Object.keys(identifiers ?? {});
+    fill(form,
+      note("good", `${formatCount(usable)} records are registered as ${task.grant.dataset}.`),
+      [...rejected.map((each) => `${formatCount(each.records)} rejected: ${each.reason}`), ...warnings].map((text) => note("warn", text)),
+      found.length > 0 && note("warn", `The records seem to contain direct identifiers, which a model may memorize: ${found.join(", ")}.`),
+      el("button.btn", { type: "button", onclick: refresh }, "Done"));
+  }
+
+  const form = el("form.card-body",
+    field("records", "Records", "JSON, CSV, Excel, Parquet or zipped images. They stay on the hospital's machine.", { type: "file" }),
+    token.scope === "policy" && choice("single", "true", false, "No person has several rows", "Needed if the file has no patient column."),
+    el("div.field", action("button.btn.btn-primary", "Upload the records", status, upload)),
+    status);
+  return card("Next step", form);
+}
+
+export async function review(context) {
+  const { argument, token } = context;
   if (!/^0x[0-9a-f]{64}$/.test(argument)) throw new Error("This is not the address of a task.");
-  const [task, datasets, budget, policy] = await Promise.all([call(`tasks/${argument}`), listAll("datasets"), call("privacy"), call("policy")]);
-  const plugin = task.plugin && await call(`plugins/${task.plugin}`).then(
-    (found) => describePlugin(found, policy.plugins?.includes(task.plugin)),
-    (error) => (error.status === 404 ? null : card("Its plugin", body(errorNote(error.message)))));
+  const [task, datasets, policy] = await Promise.all([call(`tasks/${argument}`), listAll("datasets"), call("policy")]);
+  const plugin = task.plugin && await find(`plugins/${task.plugin}`).then(
+    (found) => found && describePlugin(found, policy.plugins?.includes(task.plugin)),
+    (error) => card("Its plugin", body(errorNote(error.message))));
+  const summary = body(summarize(task));
+  const showSummary = (shown) => fill(summary, summarize(shown));
   const mayDecide = ["review", "policy"].includes(token.scope);
-  const spent = `Each patient has a budget of ε = ${policy.privacy.max_total_epsilon}. The most that one has spent is ${(budget.total?.epsilon ?? 0).toFixed(2)}.`;
+  const mayPrepare = ["operate", "policy"].includes(token.scope);
   return {
     title: task.name,
     tag: stateTag(task),
-    lead: "What this task does with the hospital's records. Its name and all quoted text come from its author.",
-    content: el("div.columns",
-      el("div", task.warnings.length > 0 && card("Warnings", body(listWarnings(task.warnings))), describe(task), plugin),
+    content: el("div.columns.review",
       el("div",
-        (describeOwnWait(task) || task.waits.length > 0) && card("Waiting for", body(el("div", describeOwnWait(task)), listWaits(task))),
-        task.grant && card("Approval", body(listTerms(task))),
-        el("div.screen-only", card(task.state === "offered" ? "Decision" : "Change the decision",
-          mayDecide ? buildDecision(task, datasets, refresh) : body("To decide here, sign in with a review or a policy token."))),
-        card("Budget", body(spent)))),
+        el("section.card", { "aria-label": "Summary" }, summary),
+        task.warnings.length > 0 && card("Warnings", body(listWarnings(task.warnings))),
+        plugin,
+        card("Details", body(listDetails(task), el("small", "The task's name and all quoted text come from its author.")))),
+      el("div",
+        screenOnly([
+          mayPrepare && task.grant && buildPreparation(task, datasets, context),
+          card(task.state === "offered" ? "Decision" : "Change the decision",
+            mayDecide ? buildDecision(task, datasets, context, showSummary) : body("To decide here, sign in with the scope review or policy.")),
+          (describeOwnWait(task) || task.waits.length > 0) && card("Waiting for", body(el("div", describeOwnWait(task)), listWaits(task))),
+        ]),
+        task.grant && card("Approval", body(listFacts(task.details[APPROVAL]))),
+        el("button.btn", { onclick: () => print() }, "Print"))),
   };
 }

@@ -1,11 +1,12 @@
 // Elements with the dashboard's classes. Strings only ever become text nodes: a task's text is untrusted.
 
+const SHAPES = ["svg", "line", "circle", "text"];
 const toNodes = (children) => children.flat(Infinity).filter((child) => child || child === 0);
 
 // Example: el("a.btn", { href: "#/" }, "Inbox"). The attributes are optional; null and false are left out.
 export function el(selector, ...children) {
   const [name, ...classes] = selector.split(".");
-  const node = document.createElement(name);
+  const node = SHAPES.includes(name) ? document.createElementNS("http://www.w3.org/2000/svg", name) : document.createElement(name);
   node.classList.add(...classes);
   for (const [key, value] of Object.entries(children[0]?.constructor === Object ? children.shift() : {})) {
     if (typeof value === "function") node[key] = value;
@@ -17,6 +18,7 @@ export function el(selector, ...children) {
 
 export const fill = (node, ...children) => node.replaceChildren(...toNodes(children));
 export const formatTime = (unixS) => `${new Date(unixS * 1000).toISOString().slice(0, 16).replace("T", " ")} UTC`;
+export const formatGib = (bytes) => `${(bytes / 2 ** 30).toFixed(1)} GiB`;
 export const formatCount = (count) => count.toLocaleString("en");
 export const tag = (text, tone) => el(`span.tag.${tone}`, text);
 export const note = (tone, ...content) => el(`div.note.${tone}`, content);
@@ -24,6 +26,7 @@ export const errorNote = (message) => el("div.note.bad", { role: "alert" }, mess
 export const body = (...content) => el("div.card-body", content);
 export const empty = (text) => el("div.card-body.muted", text);
 export const card = (title, ...content) => el("section.card", el("div.card-header", el("h2", title)), content);
+export const fold = (title, ...content) => el("details.fold", el("summary", title), content);
 export const facts = (rows) => el("dl.facts", rows.map(([name, value]) => [el("dt", name), el("dd", value)]));
 
 const CAUSES = {
@@ -53,7 +56,7 @@ const CAUSES = {
   undelivered: "has not received the final model",
   working: "is working",
 };
-const capitalize = (text) => text[0].toUpperCase() + text.slice(1);
+export const capitalize = (text) => text[0].toUpperCase() + text.slice(1);
 
 // Why this hospital cannot work on the task, even if the task goes on without it.
 export const getOwnCause = ({ parts }) => parts[0].waits[0]?.cause;
@@ -66,11 +69,11 @@ export function stateTag(task) {
 
 export function describeOwnWait(task) {
   const cause = getOwnCause(task);
-  return cause && cause !== "decision" && [`This hospital ${CAUSES[cause]}.`, task.remedy && el("small", `${capitalize(task.remedy)}.`)];
+  return cause && cause !== "decision" && [`This hospital ${CAUSES[cause]}. `, task.remedy && el("small", `${capitalize(task.remedy)}.`)];
 }
 
 export const listWaits = ({ waits }) => waits.map(({ party, name, cause, since_unix_s: since }) =>
-  el("div", `${name ? `${capitalize(party)} ${name}` : `The ${party}`} ${CAUSES[cause]}.`, el("small", `Since ${formatTime(since)}`)));
+  el("div", `${name ? `${capitalize(party)} ${name}` : `The ${party}`} ${CAUSES[cause]}. `, el("small", `Since ${formatTime(since)}`)));
 
 export function table(label, columns, rows) {
   const head = el("thead", el("tr", columns.map((name) => el("th", { scope: "col" }, name))));
@@ -88,12 +91,14 @@ export const field = (name, label, hint, attributes) =>
 export const choice = (name, value, checked, text, hint) =>
   el("label.choice", el("input", { type: "checkbox", name, value, checked }), el("span", text, el("small", hint)));
 
-// A button that is disabled while its request runs, and shows a failure in the element `errors`.
-export function action(selector, text, errors, run) {
+// A button that is disabled while `run(report)` runs. Its progress and any failure go into the element `status`.
+export function action(selector, text, status, run) {
+  const report = (progress) => fill(status, el("div.note.live", { role: "status" }, `${capitalize(progress)} …`));
   const onclick = async ({ currentTarget: button }) => {
     button.disabled = true;
-    fill(errors);
-    await run().catch((error) => fill(errors, errorNote(error.message)));
+    fill(status);
+    await run(report).catch((error) => fill(status, errorNote(error.message)));
+    status.querySelector("[role=status]")?.remove();
     button.disabled = false;
   };
   return el(selector, { type: "button", onclick }, text);

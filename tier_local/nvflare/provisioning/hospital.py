@@ -5,11 +5,13 @@ from collections.abc import Callable, Mapping
 from glob import glob
 from pathlib import Path
 from typing import Annotated, Self
+from urllib.parse import urlsplit
 
-from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_validator
+from pydantic import AfterValidator, BaseModel, ConfigDict, Field, ValidationError, model_validator
 
 from collegium.common.cli.output import bad_input
 from collegium.common.http.proxies import ProxyUrl, adopt_service_proxy, apply_proxy_settings
+from collegium.common.machine.api.tokens import Scope
 from collegium.common.notifications.notices import (
     DEFAULT_NOTIFY_AFTER_MINUTES,
     NotifyAfterMinutes,
@@ -47,6 +49,33 @@ _SETTINGS_HEADER = """\
 # Paths are relative to this file's folder. Restart the site after a change.
 
 """
+
+
+def _require_tls(url: str) -> str:
+    parts = urlsplit(url)
+    is_local = parts.scheme == "http" and parts.hostname in ("localhost", "127.0.0.1", "::1")
+    if not (is_local or (parts.scheme == "https" and parts.hostname)) or parts.query or parts.fragment:
+        raise ValueError("must be an https:// URL, or an http:// one on loopback, without a query")
+    return url
+
+
+class OidcSettings(BaseModel):
+    """The OpenID Connect provider at which staff sign in to the console."""
+
+    model_config = ConfigDict(frozen=True, extra="forbid", use_attribute_docstrings=True)
+
+    issuer: Annotated[str, AfterValidator(_require_tls)]
+    """The provider's issuer URL."""
+    console_url: Annotated[str, AfterValidator(_require_tls)]
+    """The URL at which staff open the console. Register exactly this at the provider as the redirect URI."""
+    client_id: str = "collegium"
+    """The console's client ID. Its secret is in the file `api/oidc.secret`."""
+    role_claim: str = "groups"
+    """The claim of the ID token that lists a person's groups."""
+    scopes: tuple[str, ...] = ()
+    """The provider's scopes to request besides openid, profile and email."""
+    roles: Annotated[dict[str, Scope], Field(min_length=1)]
+    """The API's scope for each group. A person gets that of the first group that they are in."""
 
 
 class HospitalSettings(BaseModel):
@@ -93,8 +122,8 @@ class HospitalSettings(BaseModel):
     earlier if another task starts to work.
     """
     proxy_url: Annotated[ProxyUrl | None, Field(examples=["http://user:password@proxy.example:3128"])] = None
-    """The HTTP proxy for the connection to the network's server, and for downloads of base models.
-    If unset, the service's `HTTPS_PROXY` applies.
+    """The HTTP proxy for the connection to the network's server, for downloads of base models, and for
+    single sign-on. If unset, the service's `HTTPS_PROXY` applies.
     """
     no_proxy: tuple[str, ...] = ()
     """Host names and domains that are reached without the proxy."""
@@ -104,12 +133,15 @@ class HospitalSettings(BaseModel):
     """Apprise URLs that are told when it is your turn, or a task is stuck. The API sends the messages."""
     notify_after_minutes: NotifyAfterMinutes = DEFAULT_NOTIFY_AFTER_MINUTES
     """Minutes for which a task's wait must last before it is reported."""
+    oidc: OidcSettings | None = None
     workers: WorkerSettings | None = None
 
     @model_validator(mode="after")
-    def _notify_needs_api(self) -> Self:
+    def _require_api(self) -> Self:
         if self.notify and self.api is None:
             raise ValueError("notify requires `api`, whose process sends the messages")
+        if self.oidc and self.api is None:
+            raise ValueError("oidc requires `api`, which serves the console")
         return self
 
     @model_validator(mode="after")

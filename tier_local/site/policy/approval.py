@@ -15,6 +15,7 @@ from typing import get_args
 
 from pydantic import ValidationError
 
+from collegium.common.machine.errors import MachineStateError
 from collegium.common.system.files import atomic_write, atomic_writer, locked_folder, sync_folder
 from contracts.api.lifecycle import MAX_TASKS
 from contracts.digests import is_digest
@@ -132,17 +133,22 @@ def build_grant(
         raise InvalidInputError(describe_validation_error(error)) from None
 
 
-def approve_task(policy_file: Path, digest: str, grant: Grant) -> None:
+def approve_task(policy_file: Path, digest: str, grant: Grant, seen: Policy | None = None) -> None:
     """Store the grant of the task with this spec digest in the policy file, in place of any earlier one.
 
     Raises:
         PolicyRefusalError: The policy is missing, unsafe or invalid.
         InvalidInputError: The digest is malformed, or the policy cannot be written or is full.
+        MachineStateError: The task was approved or refused since the caller read the policy `seen`.
     """
     if not is_digest(digest):
         raise InvalidInputError(f"{digest!r} is not a spec digest: 0x and 64 lowercase hex digits are needed")
     with locked_folder(policy_file.parent):
         policy = read_policy(policy_file)
+        decisions = [(each.grants.get(digest), digest in each.refusals) for each in (policy, seen or policy)]
+        if decisions[0] != decisions[1]:
+            message = "somebody has decided about the task meanwhile, and that stands; review it again"
+            raise MachineStateError(message, "decided_meanwhile")
         refusals = tuple(each for each in policy.refusals if each != digest)
         changes = {"grants": policy.grants | {digest: grant}, "refusals": refusals}
         replace_policy(policy_file, policy.model_copy(update=changes))

@@ -41,6 +41,9 @@ CLIP_NORM_RANGE = (0.01, 100.0)
 LEARNING_RATE_RANGE = (1e-6, 0.05)
 LORA_SCALE_RANGE = (0.1, 32.0)
 
+Facts = dict[str, str]
+"""Texts by their labels, in order. Both are safe to print on a terminal."""
+
 
 @dataclass(frozen=True)
 class Risk:
@@ -50,29 +53,19 @@ class Risk:
     message: str
 
 
-def describe_task(spec: TaskSpec) -> list[str]:
-    """Return lines that say what a task does with a hospital's records, safe to print on a terminal."""
+def describe_task(spec: TaskSpec, grant: Grant | None = None) -> dict[str, Facts]:
+    """Return what a task does with a hospital's records, in sections. The author's texts are quoted."""
     data, training, model = spec.data, spec.training, spec.base_model
-    values = sum(math.prod(tensor.shape) for tensor in spec.manifest.tensors)
-    rows = [("Task", spec.name), ("Digest", spec.digest)]
-    if spec.purpose is not None:
-        rows.append(("Purpose", f"{quote(spec.purpose)} (the author's claim)"))
-    rows += [
-        (
-            "Base model",
-            "none"
-            if model.source.kind == "none"
-            else f"{model.source} in {model.precision}, digest {model.digest}",
-        ),
-        ("Trains", _describe_adapter(spec)),
-    ]
-    rows += data.describe()
+    records = dict(data.describe())
     if data.loss_weights == "equal":
-        rows.append(("Weights", "each stratum weighs the same, so records of a rare one count more"))
+        records["Weights"] = "each stratum weighs the same, so records of a rare one count more"
+    method = {"Digest": spec.digest, "Base model": "none", "Trains": _describe_adapter(spec)}
+    if not spec.is_from_scratch:
+        method["Base model"] = f"{model.source} in {model.precision}, digest {model.digest}"
     if spec.plugin is not None:
-        rows.append(("Plugin", f"{spec.plugin}, which needs an approval of its own"))
+        method["Plugin"] = f"{spec.plugin}, which needs an approval of its own"
     if training.trainer_args:
-        rows.append(("Arguments", shlex.join(training.trainer_args)))
+        method["Arguments"] = sanitize_line(shlex.join(training.trainer_args))
     schedule = training.schedule
     work = f"{training.steps} steps"
     if training.epochs is not None:
@@ -82,38 +75,46 @@ def describe_task(spec: TaskSpec) -> list[str]:
         sent = f"{training.steps} masked gradient(s)"
     elif training.gradient_averaging:
         work, sent = f"up to {training.steps} steps", f"up to {training.steps} single-batch gradient(s)"
-    rows += [
-        ("Each round", f"{work} of {training.batch_size} records, by {training.trainer}"),
-        (
-            "Optimizer",
-            f"learning rate {training.learning_rate:g} ({schedule.shape}, {schedule.warmup_steps} warm-up "
-            f"steps), weight decay {training.weight_decay:g}, gradients clipped to "
-            f"{training.max_grad_norm:g}",
-        ),
-        (
-            "Sends",
-            f"to your network's server: {sent} of {values:,} numbers per round",
-        ),
-        ("Votes", _describe_votes(spec)),
-        (
-            "Statistics",
-            f"{'noisy' if spec.privacy else 'rounded'} counts by label and feature, for the hub, "
-            "if you grant that use",
-        ),
-        (
-            "Validation",
-            "if you grant that use, a model's results on groups of your test patients, or of all patients "
-            "if you neither train nor vote. Your network's server sees them, and the hub their sum",
-        ),
-    ]
+    method["Each round"] = f"{work} of {training.batch_size} records, by {training.trainer}"
+    method["Optimizer"] = (
+        f"learning rate {training.learning_rate:g} ({schedule.shape}, {schedule.warmup_steps} warm-up "
+        f"steps), weight decay {training.weight_decay:g}, gradients clipped to {training.max_grad_norm:g}"
+    )
+    egress = {
+        "Training": f"{sent} of {count_numbers(spec):,} numbers per round",
+        "Votes": _describe_votes(spec),
+        "Statistics": f"{'noisy' if spec.privacy else 'rounded'} counts by label and feature, for the hub, "
+        "if you grant that use",
+        "Validation": "if you grant that use, a model's results on groups of your test patients, or of all "
+        "patients if you neither train nor vote. Your network's server sees them, and the hub their sum",
+        "Recipients": _describe_recipients(spec),
+    }
     if (privacy := spec.privacy) is not None:
-        rows = list(
-            (dict(rows) | _describe_privacy(privacy, training.steps, f"{sent} of {values:,}")).items()
+        method["Each round"] = (
+            f"{training.steps} steps of DP-SGD (training with noise), each on {privacy.sample_rate:.2%} of "
+            f"your {privacy.unit}s"
+        )
+        egress["Training"] += ", with noise"
+        egress["Privacy"] = (
+            f"ε = {privacy.epsilon:g} and δ = 1 in {1 / privacy.delta:,.0f} per {privacy.unit}, for up to "
+            f"{privacy.max_steps} steps and {privacy.max_validations} validations; "
+            "your site recomputes and enforces this"
         )
     if training.secure_aggregation:
         masked = "updates and votes" if spec.votes_on_patients else "updates"
-        rows.append(("Masking", f"your network's server sees {masked} only as sums over hospitals"))
-    return [sanitize_line(f"{label + ':':<13}{text}") for label, text in rows]
+        egress["Masking"] = f"your network's server sees {masked} only as sums over hospitals"
+    sections = {
+        "The records": records,
+        "The columns": {quote(name): str(column) for name, column in data.dictionary.items()},
+        "What is sent": egress,
+        "The training": method | _describe_weights(spec, grant),
+    }
+    return {title: facts for title, facts in sections.items() if facts}
+
+
+def count_numbers(spec: TaskSpec) -> int:
+    """Return the number of values in one model update."""
+    return sum(math.prod(tensor.shape) for tensor in spec.manifest.tensors)
 
 
 def _describe_votes(spec: TaskSpec) -> str:
@@ -128,22 +129,7 @@ def _describe_votes(spec: TaskSpec) -> str:
     return text
 
 
-def _describe_privacy(privacy: DifferentialPrivacy, steps: int, updates: str) -> dict[str, str]:
-    return {
-        "Each round": f"{steps} DP-SGD steps, each on {privacy.sample_rate:.2%} of your {privacy.unit}s",
-        "Sends": f"to your network's server: {updates} numbers per round, with noise",
-        "Statistics": "noisy counts by label and feature, for the hub, if you grant that use",
-        "Privacy": f"ε = {privacy.epsilon:g} and δ = {privacy.delta:g} per {privacy.unit}, for up to "
-        f"{privacy.max_steps} steps and {privacy.max_validations} validations; "
-        "your site recomputes and enforces this",
-    }
-
-
-def describe_parties(spec: TaskSpec, network: str) -> list[str]:
-    """Return lines that say who asks a hospital of this network for a task, and who receives its results."""
-    asker = (
-        f"your network, {network}. Your site cannot verify who wrote the task, or that the council signed it"
-    )
+def _describe_recipients(spec: TaskSpec) -> str:
     recipients = (
         "your network's server, which combines its hospitals' results. The hub, the task's other networks "
         "and the validators get the network's updates and the model. The network's scores go on the chain"
@@ -152,11 +138,11 @@ def describe_parties(spec: TaskSpec, network: str) -> list[str]:
         recipients += ". If no other hospital of your network takes part in a round, these are yours alone"
     if spec.training.workflow != "fedavg":
         recipients += ". Other hospitals of your network get your own updates"
-    return [f"{label + ':':<13}{text}" for label, text in (("Asked by", asker), ("Recipients", recipients))]
+    return recipients
 
 
-def describe_grant(spec: TaskSpec, grant: Grant, policy: Policy) -> list[str]:
-    """Return lines that say what a grant permits a task, and how many days the policy needs for that."""
+def describe_grant(spec: TaskSpec, grant: Grant, policy: Policy) -> Facts:
+    """Return what a grant permits a task, and how many days the policy needs for that."""
     results = {
         "train": "updates",
         "evaluate": "votes",
@@ -183,7 +169,7 @@ def describe_grant(spec: TaskSpec, grant: Grant, policy: Policy) -> list[str]:
         ("Days needed", days),
         ("Expires", format_unix_time(grant.expires_unix_s)),
     ]
-    return [f"{label + ':':<13}{text}" for label, text in rows]
+    return dict(rows)
 
 
 def _describe_reliance(grant: Grant) -> str:
@@ -209,8 +195,8 @@ def find_reliance_risks(grant: Grant) -> Iterator[Risk]:
         )
 
 
-def describe_weights(spec: TaskSpec, grant: Grant | None) -> list[str]:
-    """Return lines that say who chooses the weights that a site trains and scores."""
+def _describe_weights(spec: TaskSpec, grant: Grant | None) -> Facts:
+    """Say who chooses the weights that a site trains and scores."""
     if grant is not None and "initial-adapter" in grant.outside_weights:
         start = "the author's initial adapter, which you accept unchecked"
     else:
@@ -221,7 +207,7 @@ def describe_weights(spec: TaskSpec, grant: Grant | None) -> list[str]:
         "other networks' proposals and their aggregates, as your network's server sends them. Your site "
         f"cannot check these, and {limit} what crafted ones extract"
     )
-    return [f"{label + ':':<13}{text}" for label, text in (("Starts from", start), ("Later gets", later))]
+    return {"Starts from": start, "Later gets": later}
 
 
 def find_risks(spec: TaskSpec, policy: Policy) -> list[Risk]:

@@ -23,13 +23,20 @@ import collegium
 from collegium.common.cli.output import CommandError
 from collegium.common.machine.api.jobs import JobRunner
 from collegium.common.machine.api.notifications import NotifySettings
-from collegium.common.machine.api.routing import MAX_JOB_WAIT_S, AccessControl, create_router, wait_for_job
+from collegium.common.machine.api.routing import (
+    MAX_JOB_WAIT_S,
+    AccessControl,
+    create_router,
+    list_reviewer_operations,
+    wait_for_job,
+)
 from collegium.common.machine.api.store import ApiJob, ApiStore, AuditCheck, AuditEvent
 from collegium.common.machine.api.tokens import Scope
 from collegium.common.machine.errors import translate_errors
 from collegium.common.notifications.metrics import WaitCollector
 from collegium.common.system.api_settings import ApiSettings
 from collegium.common.system.sandbox import Sandbox
+from collegium.common.web.errors import NotAllowedError
 from collegium.common.web.header_limits import HeaderLimitMiddleware
 from collegium.common.web.headers import HeadersMiddleware
 from collegium.common.web.media_types import JsonRoute
@@ -53,6 +60,7 @@ _ANONYMOUS_THREADS = anyio.CapacityLimiter(2)
 
 public = APIRouter(route_class=JsonRoute, tags=["No token"])
 read, operate = create_router(Scope.READ), create_router(Scope.OPERATE)
+operate_or_review = create_router(Scope.OPERATE, for_reviewers=True)
 
 
 class Liveness(BaseModel):
@@ -92,6 +100,7 @@ class MachineApi:
         read_health: Given the settings file, returns the machine's current state.
         read_tasks: Given the settings file, returns each task's waits and whether it is this machine's turn.
         read_notify_settings: Given the settings file, returns where its notices go.
+        add_metrics: Given the settings file and `gauge(name, description, *labels)`, sets further metrics.
         apply_settings: Called at the start and after each edit of the settings file.
         run_in_background: Given the settings file, runs in a thread for as long as the API does.
     """
@@ -105,11 +114,16 @@ class MachineApi:
     read_notify_settings: Callable[[Path], NotifySettings]
     apply_settings: Callable[[Path], None] | None = None
     run_in_background: Callable[[Path], None] | None = None
+    add_metrics: Callable[[Path, Callable[..., Gauge]], None] | None = None
 
 
 def create_app(api: MachineApi, settings_file: Path) -> FastAPI:
     """Build a machine's application. It reads the settings file again for each request."""
-    routes = [route for router in (public, *api.routers, read, operate) for route in router.routes]
+    routes = [
+        route
+        for router in (public, *api.routers, read, operate, operate_or_review)
+        for route in router.routes
+    ]
     app = FastAPIOffline(
         None,
         None,
@@ -181,7 +195,7 @@ async def get_readiness(request: Request, response: Response) -> Readiness:
 
 @read.get("/metrics", response_class=PlainTextResponse)
 def get_metrics(request: Request) -> Response:
-    """Get readiness, sites, waits, versions and expiry dates in Prometheus's text format."""
+    """Get readiness, sites, waits, versions, expiry dates and a site's resources in Prometheus's format."""
     health, registry = _read_health(request), CollectorRegistry()
 
     def gauge(name: str, description: str, *labels: str) -> Gauge:
@@ -206,12 +220,17 @@ def get_metrics(request: Request) -> Response:
         )
     tokens = gauge("token_expiry_timestamp_seconds", "Expiry of an API token.", "id", "name")
     for token in _get_store(request).list_tokens():
-        tokens.labels(token.id, token.name).set(token.expires_unix_s)
+        # A monitoring system has no need to record who is at work.
+        if not token.is_session:
+            tokens.labels(token.id, token.name).set(token.expires_unix_s)
     state = request.app.state
     gauge("notify_failing", "Destinations whose last notification failed.").set(
         len(state.notifier.failures) if state.notifier else 0
     )
-    # An installation whose tasks cannot be read has a problem above.
+    # An installation that cannot be read has a problem above.
+    with suppress(CommandError), translate_errors():
+        if state.api.add_metrics is not None:
+            state.api.add_metrics(state.settings_file, gauge)
     with suppress(CommandError), translate_errors():
         registry.register(WaitCollector(state.api.read_tasks(state.settings_file), time.time()))
     return PlainTextResponse(generate_latest(registry))
@@ -235,7 +254,7 @@ def list_jobs(request: Request, paging: PagingDep) -> ListPage[ApiJob]:
     return paging.by_position(_get_store(request).list_jobs())
 
 
-@operate.get("/v1/jobs/{job_id}")
+@operate_or_review.get("/v1/jobs/{job_id}")
 async def get_job(
     job_id: Annotated[int, fastapi.Path(ge=1, le=MAX_SAFE_INTEGER)],
     request: Request,
@@ -243,8 +262,13 @@ async def get_job(
         int, Query(ge=0, le=MAX_JOB_WAIT_S, description="Wait up to this long for the job to end.")
     ] = 0,
 ) -> ApiJob:
-    """Get a job's progress, result or error."""
-    return await wait_for_job(_get_store(request), job_id, wait_s)
+    """Get a job's progress, result or error. The scope `review` sees only the jobs of its own operations."""
+    store = _get_store(request)
+    if request.state.token.scope is Scope.REVIEW:
+        job = await anyio.to_thread.run_sync(store.get_job, job_id)
+        if job.kind not in list_reviewer_operations(request.app.routes):
+            raise NotAllowedError("this job needs the scope operate")
+    return await wait_for_job(store, job_id, wait_s)
 
 
 def _get_store(request: Request) -> ApiStore:

@@ -15,6 +15,7 @@ from collegium.common.machine.errors import MachineStateError
 from collegium.common.system.isolation import CRASHED, Spawn
 
 _Report = Callable[[str], None]
+_Describe = Callable[[object], str | None]
 JobWork = Callable[[_Report], object]
 """A picklable function whose result can be converted to JSON."""
 
@@ -36,8 +37,8 @@ class JobRunner:
         for job in store.list_jobs():
             _fail_if_running(store, job, "interrupted", "the API was restarted; send the request again")
 
-    def start(self, job: ApiJob, work: JobWork, clean_up: Callable[[], None]) -> None:
-        """Start a job, and call `clean_up` when its process has ended.
+    def start(self, job: ApiJob, work: JobWork, clean_up: Callable[[], None], describe: _Describe) -> None:
+        """Start a job, call `clean_up` when its process has ended, and audit its result with `describe`.
 
         Raises:
             MachineStateError: A job of this kind is still running.
@@ -49,15 +50,18 @@ class JobRunner:
                 )
             self._store.save_job(job)
             self._latest[job.kind] = job.id
-        threading.Thread(target=self._supervise, args=(job, work, clean_up), daemon=True).start()
+        threading.Thread(target=self._supervise, args=(job, work, clean_up, describe), daemon=True).start()
 
-    def _supervise(self, job: ApiJob, work: JobWork, clean_up: Callable[[], None]) -> None:
+    def _supervise(
+        self, job: ApiJob, work: JobWork, clean_up: Callable[[], None], describe: _Describe
+    ) -> None:
         try:
             try:
                 result = run_operation(partial(_run, self._store, job, work), object, Spawn(job.kind))
             finally:
                 clean_up()
-            self._store.save_job(ApiJob(id=job.id, kind=job.kind, state="succeeded", result=result))
+            done = ApiJob(id=job.id, kind=job.kind, state="succeeded", result=result)
+            self._store.save_job(done, describe(result))
         except CommandError as error:
             _fail_if_running(self._store, job, error.code, str(error), get_http_status(error))
         except Exception:

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -74,7 +74,7 @@ class AccessControl:
             assign_to_account(request.scope, account := f"token {token.id}", _MAX_CONNECTIONS_PER_TOKEN)
             set_audit_caller(f"{account} ({token.name})", token.scope.value, account)
             return token
-        await asyncio.sleep(self._auth_failures.delay_s(_get_address(request)))
+        await asyncio.sleep(self._auth_failures.delay_s(get_address(request)))
         raise UnauthenticatedError("send a valid token of this machine as `Authorization: Bearer TOKEN`")
 
     async def audit_refusal(self, context: AuditContext) -> None:
@@ -112,7 +112,7 @@ class _ScopedRoute(JsonRoute):
             access: AccessControl = request.app.state.access
             # A refusal names the route's pattern, so that clients cannot vary it to get more rows.
             action = AuditAction(f"{request.method} {self.path}", correlation_id() or "none")
-            context = AuditContext(lambda: action, f"{ANONYMOUS} at {_get_address(request)}")
+            context = AuditContext(lambda: action, f"{ANONYMOUS} at {get_address(request)}")
             with audit_as(context):
                 try:
                     self._authorize(request, await access.authenticate(request))
@@ -151,7 +151,13 @@ class _ScopedRoute(JsonRoute):
             return problem
 
 
-def _get_address(request: Request) -> str:
+def list_reviewer_operations(routes: Iterable[object]) -> set[str]:
+    """Return the names of the routes that admit the scope `review`."""
+    return {each.name for each in routes if isinstance(each, _ScopedRoute) and each.for_reviewers}
+
+
+def get_address(request: Request) -> str:
+    """Return the IP address of a request's client."""
     return request.client.host if request.client else "unknown"
 
 

@@ -10,8 +10,22 @@ from sqlalchemy import URL, delete, inspect, select, text
 
 from collegium.common.access.audit_log import AuditLog, AuditLogRow
 from collegium.common.database.unit_of_work import UnitOfWork, connect_database
-from collegium.common.machine.api.tables import LINEAGE, DetailRow, JobRow, TokenRow, create_tables
-from collegium.common.machine.api.tokens import MAX_WRITE_TOKEN_DAYS, NewToken, Scope, Token, TokenRequest
+from collegium.common.machine.api.tables import (
+    LINEAGE,
+    PROVIDER_LABEL,
+    DetailRow,
+    JobRow,
+    TokenRow,
+    create_tables,
+)
+from collegium.common.machine.api.tokens import (
+    MAX_WRITE_TOKEN_DAYS,
+    SESSION_TTL_S,
+    NewToken,
+    Scope,
+    Token,
+    TokenRequest,
+)
 from collegium.common.machine.errors import UnknownItemError
 from collegium.common.notifications.tables import SentNotice
 from collegium.common.system.api_settings import API_FOLDER, DATABASE_FILE, FIRST_TOKEN_FILE
@@ -103,6 +117,13 @@ class ApiStore:
             row, secret = TokenRow.issue(unit, now_unix_s(), issuers=issuers, **columns)
         return NewToken(**dict(Token.model_validate(row)), secret=secret)
 
+    def open_session(self, name: str, scope: Scope) -> NewToken:
+        """Create a token for a person whom an identity provider has vouched for."""
+        columns = {"name": name, "scope": scope, "expires_unix_s": now_unix_s() + SESSION_TTL_S}
+        with self.database.write() as unit:
+            row, secret = TokenRow.issue(unit, now_unix_s(), issuers=[PROVIDER_LABEL], **columns)
+        return NewToken(**dict(Token.model_validate(row)), secret=secret)
+
     def create_first_token(self) -> None:
         """Write a `policy` token to `FIRST_TOKEN_FILE`, unless the machine has ever had a token."""
         with self.database.read() as unit:
@@ -159,8 +180,8 @@ class ApiStore:
         ]
         return AuditCheck(rows=len(rows), last_hash=rows[-1].hash if rows else None, problems=problems)
 
-    def save_job(self, job: ApiJob) -> None:
-        """Create or update a job. The outcome of a finished job also goes into the audit log."""
+    def save_job(self, job: ApiJob, detail: str | None = None) -> None:
+        """Create or update a job. The outcome of a finished one goes into the audit log, with `detail`."""
         with self.database.write() as unit:
             unit.merge(JobRow(job.id, job.model_dump_json()))
             if job.state != "running" and (start := unit.get(AuditLogRow, job.id)):
@@ -168,7 +189,8 @@ class ApiStore:
                 entry |= (
                     {"outcome": "refused", "reason": job.error.code} if job.error else {"outcome": "done"}
                 )
-                unit[AuditLog].append(AuditEntry(**entry | {"time_unix_s": now_unix_s()}))
+                ended = AuditEntry(**entry | {"time_unix_s": now_unix_s()})
+                unit[AuditLog].append(DetailRow.attach(unit, ended, detail))
 
     def get_job(self, job_id: int) -> ApiJob:
         """Return a job. Raises `UnknownItemError` if it does not exist."""

@@ -14,6 +14,8 @@ from contracts.versions import FormatError
 
 _TABLES = MetaData()
 """Kept apart from the hub's tables, because one process may load both."""
+PROVIDER_LABEL = "oidc"
+"""Among a token's `issuers`, the identity provider."""
 
 
 class TokenRow(ApiToken):
@@ -22,6 +24,11 @@ class TokenRow(ApiToken):
     metadata = _TABLES
 
     scope: Mapped[str]
+
+    @property
+    def is_session(self) -> bool:
+        """Whether single sign-on has created it."""
+        return PROVIDER_LABEL in self.issuers
 
 
 class DetailRow(DataclassTable):

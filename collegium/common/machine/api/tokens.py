@@ -8,6 +8,7 @@ from pydantic import BaseModel, ConfigDict, Field, model_validator
 from contracts.api.base import Name, StrictInteger
 
 MAX_WRITE_TOKEN_DAYS = 90
+SESSION_TTL_S = 8 * 3600
 
 
 class Scope(StrEnum):
@@ -48,7 +49,7 @@ class TokenRequest(BaseModel):
 
 
 class Token(BaseModel):
-    """An API token, without its secret."""
+    """An API token, without its secret. One that `is_session` comes from single sign-on."""
 
     model_config = ConfigDict(from_attributes=True)
 
@@ -56,6 +57,7 @@ class Token(BaseModel):
     name: str
     scope: Scope
     expires_unix_s: int
+    is_session: bool
 
 
 class NewToken(Token):

@@ -28,6 +28,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Generic, Protocol, Self, TypeVar, get_args, get_origin
 
+from pydantic import TypeAdapter
 from pydantic_core import to_jsonable_python
 
 from collegium.common.cli.output import CommandResult, print_status
@@ -123,11 +124,9 @@ class Deferred(Generic[_T]):
 
     Attributes:
         run: A picklable function. It takes a function that reports progress.
-        is_awaited: The request waits for the job, and fails if that does.
     """
 
     run: Callable[[Callable[[str], None]], _T]
-    is_awaited: bool = False
 
 
 @dataclass
@@ -309,6 +308,12 @@ class Operation:
             if self.audit_result and not is_job:
                 change.result = _to_json(self.audit_result(result))
         return result
+
+    def describe_job_result(self, data: object) -> str | None:
+        """Return what the audit log keeps of a job's result, which arrives as JSON data."""
+        if self.audit_result is None:
+            return None
+        return _to_json(self.audit_result(TypeAdapter(self.result_type).validate_json(json.dumps(data))))
 
     def _run(self, caller: Caller, arguments: Mapping[str, object], row: int | None) -> Any:
         result = call_by_name(self.function, {**arguments, "caller": caller})

@@ -22,7 +22,7 @@ from fastapi import APIRouter, Body, Query, Request, Response
 from fastapi.responses import FileResponse
 from pydantic import ConfigDict, Field, create_model
 
-from collegium.common.machine.api.routing import MAX_JOB_WAIT_S, create_router, wait_for_job
+from collegium.common.machine.api.routing import create_router
 from collegium.common.machine.api.store import ApiJob, ApiStore
 from collegium.common.machine.operations.declaration import (
     Caller,
@@ -40,7 +40,6 @@ from collegium.common.web.body_limits import BODY_TIMEOUT_S
 from collegium.common.web.errors import RequestTimeoutError, TooLargeError
 from collegium.common.web.pagination import Paging, PagingDep
 from collegium.common.web.preconditions import ExpectedVersions, entity_tag
-from collegium.common.web.problems import problem_response
 from contracts.api.base import ListPage
 
 _BINARY_TYPE = "application/octet-stream"
@@ -65,7 +64,6 @@ class _RestCaller(Caller):
     requested_page: Paging | None
     if_match: frozenset[str] | None
     uploads: ExitStack = field(default_factory=ExitStack)
-    awaits_job: bool = False
 
     @property
     def store(self) -> ApiStore:
@@ -87,10 +85,11 @@ class _RestCaller(Caller):
 
     def finish(self, work: Deferred[Any], row: int | None) -> ApiJob:
         assert row is not None, "a job's ID is the number of its audit row"
-        job, self.awaits_job = ApiJob(id=row, kind=self.operation.name), work.is_awaited
-        uploads = self.uploads.pop_all()
+        job, uploads = ApiJob(id=row, kind=self.operation.name), self.uploads.pop_all()
         try:
-            self.request.app.state.jobs.start(job, work.run, uploads.close)
+            self.request.app.state.jobs.start(
+                job, work.run, uploads.close, self.operation.describe_job_result
+            )
         except BaseException:
             uploads.close()
             raise
@@ -221,13 +220,6 @@ class _OperationRoute:
         result = await anyio.to_thread.run_sync(perform, limiter=limiter)
         if isinstance(result, ApiJob):
             response.headers["Location"] = f"/v1/jobs/{result.id}"
-            if (
-                caller.awaits_job
-                and (result := await wait_for_job(caller.store, result.id, MAX_JOB_WAIT_S)).error
-            ):
-                return problem_response(
-                    HTTPStatus(result.error.status), result.error.code, result.error.detail
-                )
         elif isinstance(result, Path):
             return FileResponse(result, media_type=_BINARY_TYPE, filename=result.name)
         elif isinstance(result, bytes):

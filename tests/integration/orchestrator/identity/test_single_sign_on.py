@@ -81,14 +81,14 @@ def hub_at(issuer: str, folder: Path, database_url: str) -> Iterator[Hub]:
     database.close()
 
 
-def sign_in_at_provider(url: str, name: str) -> str:
+def sign_in_at_provider(url: str, name: str, origin: str = ORIGIN) -> str:
     """Sign in on the provider's pages and return the callback URL that it redirects to."""
     with httpx.Client(timeout=30) as browser:
         response = browser.get(url)
         for _ in range(12):
             if response.is_redirect:
                 url = urljoin(str(response.url), response.headers["location"])
-                if url.startswith(ORIGIN):
+                if url.startswith(origin):
                     return url
                 response = browser.get(url)
                 continue

@@ -4,19 +4,26 @@ import json
 import secrets
 import time
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from fastapi.testclient import TestClient
 
+from collegium.common.machine.api.store import ApiJob, ApiStore
+from collegium.common.machine.api.tokens import Scope
+from collegium.common.machine.errors import MachineStateError
+from contracts.api.lifecycle import OfferList
 from contracts.task.privacy import DifferentialPrivacy
 from tests.support.local_policies import GRANT, PRIVACY, make_private
-from tests.support.node_settings import write_hospital_settings
-from tests.support.operator_api import open_client
+from tests.support.node_settings import set_settings, write_hospital_settings
+from tests.support.operator_api import authorize, await_result, open_client
 from tests.support.plugins import make_wheel
-from tests.support.task_specs import task_spec
+from tests.support.task_specs import changed, task_spec
 from tests.support.waiting import until
 from tier_local.hospital.api import API
+from tier_local.hospital.hospital import Hospital
+from tier_local.site.offers import Inbox
 from tier_local.site.policy.approval import store_offered_task
 from tier_local.site.policy.consent import open_ledger
 from tier_local.site.policy.defaults import build_default_policy, write_policy
@@ -50,22 +57,78 @@ def test_decisions_about_a_task_reach_the_policy(client: TestClient, home: Path)
     assert client.get(TASK).json()["state"] == "offered"
     refusal = f"{TASK}/refusal"
     for decision, status in ((refusal, "refused"), (APPROVAL, "ready"), (refusal, "refused")):
-        client.put(decision).raise_for_status()
+        if (response := client.put(decision).raise_for_status()).status_code == 202:
+            await_result(client, response)
         assert [each["state"] for each in client.get("/v1/tasks").json()["items"]] == [status]
         assert read_policy(home / "policy/policy.json").approves(SPEC.digest) == (status == "ready")
     assert client.post(f"{TASK}/base-model").json()["code"] == "not_approved"
     assert client.put(f"/v1/tasks/0x{'0' * 64}/approval").status_code == 404
 
 
-def test_an_approval_names_its_data_set_and_is_reviewed_first(client: TestClient) -> None:
-    assert client.put(f"{TASK}/approval").json()["code"] == "no_dataset"
+def test_a_reviewer_previews_an_approval_and_follows_its_job(client: TestClient, home: Path) -> None:
+    reviewer = TestClient(client.app, headers=authorize(home / "hospital.toml", Scope.REVIEW))
     assert client.put(f"{TASK}/approval?dataset=missing").status_code == 404
     query = f"dataset=default&use=statistics&rounds=17&days=1&{WEIGHTS}"
     review = client.get(f"{TASK}?{query}").json()
-    assert (review["grant"], any("17" in line for line in review["description"][-4:])) == (None, True)
-    grant = client.put(f"{TASK}/approval?{query}").json()["grant"]
+    assert (review["grant"], "17" in review["details"]["The approval"]["Rounds"]) == (None, True)
+    grant = await_result(reviewer, reviewer.put(f"{TASK}/approval?{query}"))["grant"]
+    assert json.loads(client.get("/v1/audit").json()["items"][-1]["detail"]) == grant
+    ApiStore(home / "hospital.toml").save_job(ApiJob(id=99, kind="upload_dataset"))
+    assert [each.get("/v1/jobs/99").status_code for each in (client, reviewer)] == [200, 403]
     assert (grant["dataset"], grant["uses"], grant["rounds"]) == ("default", ["statistics"], 17)
     assert grant["expires_unix_s"] == pytest.approx(time.time() + 86_400, abs=600)
+
+
+def test_a_slow_approval_does_not_undo_a_later_refusal(home: Path) -> None:
+    hospital = Hospital.load(home / "hospital.toml")
+    grant, seen = hospital.plan_grant(SPEC, "default", uses=["statistics"]), hospital.read_policy()
+    hospital.refuse_task(SPEC.digest)
+    with pytest.raises(MachineStateError) as raised:
+        hospital.approve_task(SPEC, grant, seen=seen)
+    assert (raised.value.code, hospital.read_policy().grants) == ("decided_meanwhile", {})
+
+
+def test_a_tasks_name_selects_no_existing_records(home: Path) -> None:
+    hospital = Hospital.load(home / "hospital.toml")
+    (home.parent / "stays").mkdir()
+    (home.parent / "stays/train.jsonl").write_text(json.dumps(RECORD))
+    names = [
+        hospital.plan_grant(changed(SPEC, name=each), None).dataset for each in ("new", "stays", "default")
+    ]
+    assert names == ["new", "stays-2", "default-2"]
+    hospital.approve_task(SPEC, hospital.plan_grant(SPEC, "stays", uses=["statistics"]))
+    assert hospital.plan_grant(SPEC, None).dataset == "stays"
+
+
+def test_status_and_metrics_cover_the_resources(
+    client: TestClient, home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file = set_settings(home / "hospital.toml", device="cuda")
+    (smi := home / "nvidia-smi").write_text("#!/bin/sh\necho 'NVIDIA L4, 1024, 23034'")
+    smi.chmod(0o755)
+    monkeypatch.setenv("PATH", str(home))
+    monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=1000, total=1 << 40))
+    Inbox(Hospital.load(file).settings.site_file(), lambda: 8200).update(
+        OfferList(offers=(), now_unix_s=1000)
+    )
+    settings, policy = DifferentialPrivacy(**PRIVACY), read_policy(home / "policy/policy.json")
+    with lock_egress_log(home / "state") as log:
+        TaskAccount(log, policy, policy.digest, settings).charge_attempt("train", 10, 1)
+
+    assert {"low_disk", "wrong_clock"} <= set(client.get("/v1/status").json()["warnings"])
+    metrics = dict(line.rsplit(" ", 1) for line in client.get("/metrics").text.splitlines())
+    assert float(metrics["collegium_epsilon_spent"]) == client.get("/v1/privacy").json()["total"]["epsilon"]
+    assert float(metrics["collegium_clock_ahead_seconds"]) == 7200
+    free = {
+        name: float(metrics[f'collegium_free_bytes{{resource="{name}"}}'])
+        for name in ("disk", "gpu0", "memory")
+    }
+    assert (free["disk"], free["gpu0"], free["memory"] > 0) == (1000, 1 << 30, True)
+    assert "clock" not in TestClient(client.app).get("/readyz").text
+
+    smi.unlink()
+    (home / "state/egress.jsonl").write_text("damaged\n")
+    assert {"gpu_unknown", "privacy_budget_unknown"} <= set(client.get("/v1/status").json()["warnings"])
 
 
 def test_a_waiver_needs_the_disclosure_for_the_current_records(client: TestClient, home: Path) -> None:
@@ -84,7 +147,7 @@ def test_a_waiver_needs_the_disclosure_for_the_current_records(client: TestClien
     assert client.put(url, json=stale).json()["code"] == "wrong_disclosure"
     assert client.put(approval).json()["code"] == "privacy_required"
     assert client.put(url, json=read_disclosure()).json()["is_waived"]
-    assert client.put(approval).json()["state"] == "ready"
+    assert await_result(client, client.put(approval))["state"] == "ready"
     assert client.delete(url).status_code == 204
     assert not client.get("/v1/datasets").json()["items"][0]["privacy_waived"]
 
@@ -105,7 +168,7 @@ def test_pause_shows_in_readiness_and_metrics(client: TestClient) -> None:
 
 
 def test_stale_policy_change_cannot_undo_a_refusal(client: TestClient) -> None:
-    client.put(APPROVAL).raise_for_status()
+    assert await_result(client, client.put(APPROVAL))["grant"]
     stale = client.get("/v1/policy")
     assert client.get("/v1/policy", headers={"If-None-Match": stale.headers["ETag"]}).status_code == 304
     client.put(f"{TASK}/refusal")
@@ -175,7 +238,7 @@ def test_privacy_budget_shows_epsilon_and_unit(client: TestClient, home: Path) -
 
 
 def test_records_outside_the_sites_folder_are_never_replaced(client: TestClient) -> None:
-    client.put(APPROVAL).raise_for_status()
+    assert await_result(client, client.put(APPROVAL))["grant"]
     assert client.post(f"{TASK}/dataset?register=true", content=b"x").json()["code"] == "external_data_folder"
 
 

@@ -255,7 +255,9 @@ def test_a_job_cannot_pass_off_another_file_as_delivered(site: Site, task: Draft
 def test_the_api_personalizes_compares_exports_and_recalibrates(
     site: Site, task: DraftedTask, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def start(runner: jobs.JobRunner, job: Any, work: jobs.JobWork, clean_up: Callable[[], None]) -> None:
+    def start(
+        runner: jobs.JobRunner, job: Any, work: jobs.JobWork, clean_up: Callable[[], None], _: Any
+    ) -> None:
         pickle.loads(pickle.dumps(work))(print)  # noqa: S301
         clean_up()
 

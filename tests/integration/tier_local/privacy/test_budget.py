@@ -217,7 +217,7 @@ def test_a_task_uses_new_patients_and_silently_leaves_out_spent_ones(
     site.approve(other.spec, "second")
     review = site.hospital.review_task(other.spec)
     assert "budget_spent" in [each.code for each in review.warnings]
-    assert any(f" {len(new)} of the {len(new) + 30} " in line for line in review.description)
+    assert f" {len(new)} of the {len(new) + 30} " in review.details["The approval"]["Budget"]
     # The first task has reserved what it has yet to spend, so it can finish.
     assert [work_anew(site, other), work_anew(site, task)] == [None, None]
     assert (used[-2], used[-1]) == (new, used[0])

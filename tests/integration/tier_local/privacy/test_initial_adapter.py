@@ -16,7 +16,7 @@ from tests.support.kind_tasks import DraftedTask, Site, run_for_error
 from tests.support.local_policies import with_privacy
 from tests.support.local_world import draft, make_world
 from tests.support.one_hospital import run_request
-from tests.support.operator_api import open_client
+from tests.support.operator_api import await_result, open_client
 from tests.support.replies import decode_failure, decode_refusal_rule
 from tests.support.task_specs import changed
 from tier_local.common.rules import Rule
@@ -204,7 +204,8 @@ def test_the_rest_api_recomputes_and_takes_the_consent(
 
     def put(spec: TaskSpec, query: str = "", file: bytes | None = None) -> Any:
         store_offered_task(site.hospital.settings.state_folder, spec)
-        return client.put(f"/v1/tasks/{spec.digest}/approval?dataset=default{query}", content=file).json()
+        url = f"/v1/tasks/{spec.digest}/approval?dataset=default{query}"
+        return await_result(client, client.put(url, content=file))
 
     assert put(table.spec)["grant"]
     assert put(rounded)["code"] == put(other, file=other_file)["code"] == "outside_initial_adapter"

@@ -73,7 +73,7 @@ def test_a_review_shows_the_precision_and_notices_a_smaller_test_part(tmp_path: 
     (site := Site(tmp_path / "site")).join(task)
     for spec, is_smaller in ((task.spec, False), (larger, True)):
         review = site.hospital.review_task(spec, plan_grant(spec, "default"))
-        assert any("40 test patients with 16 events" in line for line in review.description)
+        assert "40 test patients with 16 events" in review.details["The approval"]["Precision"]
         assert ("small_test_part" in [each.code for each in review.warnings]) == is_smaller
 
 
@@ -95,5 +95,4 @@ def test_a_review_counts_from_the_share_that_was_registered(
         site.hospital.review_task(each, plan_grant(each, "default")) for each in (task.spec, other)
     )
     assert code in [each.code for each in review.warnings]
-    (precision,) = (each for each in own.description if each.startswith("Precision"))
-    assert precision in review.description
+    assert own.details["The approval"]["Precision"] == review.details["The approval"]["Precision"]

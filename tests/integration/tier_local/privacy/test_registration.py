@@ -17,7 +17,7 @@ from tests.support.dicom_files import make_dicom, write_folder
 from tests.support.kind_data import Rows, make_table, write_rows
 from tests.support.kind_tasks import DraftedTask, Site
 from tests.support.local_policies import PRIVACY_LIMITS
-from tests.support.operator_api import authorize, open_client
+from tests.support.operator_api import authorize, await_result, open_client
 from tests.support.replies import decode_refusal_rule, decode_success
 from tests.support.simulated_network import SimulatedNetwork
 from tests.support.task_specs import changed
@@ -118,14 +118,14 @@ def with_column(task: DraftedTask, name: str, **entry: Any) -> DraftedTask:
     return vary(task, f"other-{name}", data=data)
 
 
-def approve(site: Site, task: DraftedTask) -> tuple[int, str | None]:
-    """Approve a task for `stays` as a reviewer, and return the status and the error's code."""
+def approve(site: Site, task: DraftedTask) -> str | None:
+    """Approve a task for `stays` as a reviewer, and return the error's code."""
     store_offered_task(site.home / "state", task.spec)
     url = f"/v1/tasks/{task.spec.digest}/approval?dataset=stays&use=statistics"
-    response = open_client(API, site.hospital.file).put(
-        url, headers=authorize(site.hospital.file, Scope.REVIEW)
+    client = open_client(API, site.hospital.file)
+    return await_result(client, client.put(url, headers=authorize(site.hospital.file, Scope.REVIEW))).get(
+        "code"
     )
-    return response.status_code, response.json().get("code")
 
 
 def test_a_second_task_cannot_drop_the_columns_of_the_first(
@@ -134,7 +134,7 @@ def test_a_second_task_cannot_drop_the_columns_of_the_first(
     options = ["--epsilon=8", "--column=inputs=age,ward"]
     narrow = DraftedTask(tmp_path / "narrow", "tabular-classification", PILOT_ROWS, options)
     site.join(private, "stays")
-    assert approve(site, narrow) == (200, None)
+    assert approve(site, narrow) is None
     client, url = (
         open_client(API, site.hospital.file),
         f"/v1/tasks/{narrow.spec.digest}/dataset?register=true",
@@ -149,10 +149,10 @@ def test_a_second_task_cannot_drop_the_columns_of_the_first(
     register(site, PATIENT_ROWS, "--dataset=stays", "--refresh")
     assert [refusal(site, each) for each in (private, narrow)] == [None, None]
     register(site, PATIENT_ROWS, "--spec", narrow.file, "--revoke-others")
-    assert approve(site, private) == (409, "dataset_unfit")
+    assert approve(site, private) == "dataset_unfit"
     # As if the hospital had written the files itself.
     shutil.rmtree(site.home / "dataset-checks")
-    assert [approve(site, each)[0] for each in (private, narrow)] == [409, 200]
+    assert [approve(site, each) for each in (private, narrow)] == ["dataset_unfit", None]
 
 
 def test_a_further_task_must_agree_with_the_stored_values(site: Site, private: DraftedTask) -> None:
@@ -162,7 +162,7 @@ def test_a_further_task_must_agree_with_the_stored_values(site: Site, private: D
         ("age", {"type": "number", "constraints": {"maximum": 18}}),
         ("ward", {"type": "string", "categories": ["1", "2", "3"]}),
     ):
-        assert approve(site, with_column(private, name, **entry)) == (409, "dataset_unfit")
+        assert approve(site, with_column(private, name, **entry)) == "dataset_unfit"
     assert len(site.hospital.read_policy().grants) == 1
 
 
@@ -173,7 +173,9 @@ def test_offers_with_chosen_limits_do_not_query_the_records(site: Site, private:
         spec = with_column(private, "age", type="number", constraints={"maximum": maximum}).spec
         store_offered_task(site.home / "state", spec)
         assert client.get(f"/v1/tasks/{spec.digest}?dataset=stays").json()["conflict"] is None
-        refusals.add(client.put(f"/v1/tasks/{spec.digest}/approval?dataset=stays").json()["detail"])
+        refusals.add(
+            await_result(client, client.put(f"/v1/tasks/{spec.digest}/approval?dataset=stays"))["detail"]
+        )
     assert len(refusals) == 1
     assert client.get("/v1/datasets").json()["items"][0]["check"]["warnings"] == 1
 
@@ -184,7 +186,7 @@ def test_one_unreadable_value_does_not_decide_an_approval(site: Site, private: D
     first, *others = map(json.loads, file.read_text().splitlines())
     first["fields"]["age"] = "old"
     write_rows(file, [first, *others])
-    assert approve(site, private) == (200, None)
+    assert approve(site, private) is None
 
 
 @pytest.mark.parametrize("min_records", [8, 60], ids=["votes", "training"])
@@ -199,7 +201,7 @@ def test_a_truncated_export_does_not_replace_the_records(
         f"/v1/tasks/{private.spec.digest}/dataset?register=true",
     )
     response = client.post(url, content=write_rows(site.home / "short.jsonl", rows[:30]).read_bytes())
-    assert (response.status_code, response.json()["code"]) == (409, "breaks_task")
+    assert await_result(client, response)["code"] == "breaks_task"
     for option in ("--refresh", "--revoke-others"):
         assert register(site, rows[:30], "--dataset=stays", option, exit_code=3) == "breaks_task"
     assert site.hospital.list_datasets()[0].records == 200
@@ -221,8 +223,8 @@ def test_a_refresh_is_checked_against_the_other_tasks(
     assert register(site, PILOT_ROWS, *options, exit_code=3) == "breaks_task", "it ends the declaration"
     url = f"/v1/tasks/{per_record.spec.digest}/dataset?register=true&refresh=true&one_row_per_person=true"
     upload = write_rows(site.home / "upload.jsonl", younger).read_bytes()
-    response = open_client(API, site.hospital.file).post(url, content=upload)
-    assert (response.status_code, response.json()["code"]) == (409, "breaks_task")
+    client = open_client(API, site.hospital.file)
+    assert await_result(client, client.post(url, content=upload))["code"] == "breaks_task"
     assert (site.hospital.read_policy(), hash_record_files(site.home / "records/stays")) == before
 
 
@@ -276,7 +278,7 @@ def test_only_a_policy_token_puts_other_records_under_an_approval(site: Site, pr
     before = hash_record_files(site.home / "records/stays")
     others = write_rows(site.home / "upload.jsonl", PATIENT_ROWS).read_bytes()
     response = client.post(url, content=others, headers=operator)
-    assert (response.status_code, response.json()["code"]) == (409, "dataset_in_use")
+    assert await_result(client, response)["code"] == "dataset_in_use"
     assert hash_record_files(site.home / "records/stays") == before
 
 
@@ -489,6 +491,9 @@ def test_zipped_dicom_is_registered_by_patient_and_without_metadata(site: Site, 
     job = upload("CT").headers["Location"]
     assert client.get(job, params={"wait_s": 120}).json()["state"] == "succeeded"
     before = hash_record_files(site.home / "records/scans")
-    assert (upload("MR").status_code, hash_record_files(site.home / "records/scans")) == (422, before)
+    assert (await_result(client, upload("MR"))["status"], hash_record_files(site.home / "records/scans")) == (
+        422,
+        before,
+    )
     assert not any(b"secret1" in each.read_bytes().lower() for each in site.home.rglob("*") if each.is_file())
     assert site.hospital.withdraw([], [], [], ["SECRET1"], dry_run=False).records == 2

@@ -9,9 +9,10 @@ from unittest.mock import Mock
 import pytest
 
 from collegium.common.system.clock import Clock
-from contracts.api.lifecycle import HospitalReports, NetworkReports, Participation, Wait
+from contracts.api.lifecycle import Decision, HospitalReports, NetworkReports, Participation, Wait, WaitCause
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.views import TaskView
+from deploy.node.single_hospital import delegate_decisions
 from tests.support.node_settings import set_settings
 from tests.support.protocol_examples import TERMS
 from tests.support.task_specs import task_spec
@@ -30,8 +31,8 @@ VIEW = TaskView(TERMS, 1, 0, 0, 0, 0, 0, False, False, ZERO_DIGEST, ())
 class Node:
     """A node's tracker, on a chain with one task and without a hub."""
 
-    def __init__(self, folder: Path) -> None:
-        self.config = NodeConfig.load(set_settings(folder / "node.toml", **CONFIG))
+    def __init__(self, folder: Path, **settings: object) -> None:
+        self.config = NodeConfig.load(set_settings(folder / "node.toml", **CONFIG, **settings))
         self.config.state_folder.mkdir(exist_ok=True)
         self.decisions, self.signed = (
             Decisions(self.config.file),
@@ -45,6 +46,14 @@ class Node:
         self.chain.task = read_view
         self.tracker.run_once()
         return self.tracker.tasks[0].decision
+
+    def follow(self, view: TaskView, decision: Decision, obstacle: WaitCause | None = None) -> str:
+        """Return the network's decision once it has taken in this report of its hospital."""
+        own = {TERMS.spec_digest: Participation(decision=decision, obstacle=obstacle, since_unix_s=1)}
+        reports = HospitalReports(sites={"a": own}, connected=("a",))
+        self.network = NETWORK.model_copy(update={"reports": reports})
+        self.track(lambda _: view)
+        return self.track(lambda _: view)
 
 
 @pytest.fixture
@@ -202,3 +211,38 @@ def test_a_failed_signature_keeps_the_stored_approval(node: Node) -> None:
     with pytest.raises(SetupError), node.decisions.suspend(1):
         raise SetupError("no hub")
     assert node.decisions.is_approved(1, TERMS.digest)
+
+
+def test_a_single_hospital_decides_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    delegate_decisions(Node(tmp_path).config.file)
+    node = Node(tmp_path)
+    assert node.follow(VIEW, "offered", "decision") == "offered"
+    offer = node.tracker.tasks[0].offer
+    assert (offer.terms, [each.party for each in offer.waits if each.cause == "decision"]) == (
+        TERMS,
+        ["hospital"],
+    )
+    assert node.follow(VIEW, "approved", "statistics_only") == "offered"
+    assert node.follow(VIEW, "ready") == "approved"
+    assert node.decisions.is_approved(1, TERMS.digest)
+
+    member = Mock(address=node.config.address, chain=node.chain)
+    monkeypatch.setattr(task_starter, "Member", lambda *_: member)
+    monkeypatch.setattr(task_starter, "connect_hub", Mock())
+    starter = task_starter.TaskStarter(lambda: node.config, Mock(), lambda _, work: work(), Clock())
+    for decision in ("ready", "refused"):
+        node.follow(node.signed, decision)
+        starter.run_once(node.tracker)
+        assert member.revoke.called == (decision == "refused")
+    assert [node.follow(VIEW, each) for each in ("refused", "ready")] == ["offered", "approved"]
+
+
+@pytest.mark.parametrize("case", ["not delegated", "paid", "repeated", "refused", "revoked"])
+def test_some_decisions_stay_with_the_operator(case: str, tmp_path: Path) -> None:
+    delegate_decisions(Node(tmp_path, follows_hospitals=case != "not delegated").config.file)
+    node, gate = Node(tmp_path), "0x" + ("11" if case == "paid" else "00") * 20
+    if case in ("refused", "revoked"):
+        node.decisions.write(1, "refused" if case == "refused" else "done")
+    node.chain.read = lambda *_: 2 if case == "repeated" else 1
+    view = replace(VIEW, terms=TERMS.model_copy(update={"gate": gate}))
+    assert node.follow(view, "ready") == ("refused" if case in ("refused", "revoked") else "offered")

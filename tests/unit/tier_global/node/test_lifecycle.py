@@ -119,3 +119,11 @@ def test_an_approval_is_for_its_terms_and_for_one_signature(
     said = OperatorDecision(status=status, terms_digest=terms_digest, since_unix_s=5)
     assert describe_task(1, view, "node", said).decision == expected
     assert describe_task(1, replace(view, approved=("node",)), "node", said).decision == "ready"
+
+
+def test_a_hospitals_wrong_clock_starts_no_wait_in_the_future() -> None:
+    task, ahead = make_task("offered"), Participation(decision="refused", since_unix_s=7300)
+    reports = HospitalReports(sites={"a": {ZERO_DIGEST: ahead}}, connected=("a",))
+    network = NETWORK.model_copy(update={"reports": reports})
+    first = merge_reports(task, network, {}, 100)
+    assert first["a"].since_unix_s == merge_reports(task, network, first, 200)["a"].since_unix_s == 100

@@ -44,6 +44,7 @@ REVIEW_OPERATIONS = {
     "get_policy",
     "list_egress",
     "get_privacy_budget",
+    "get_job",
 }
 
 
@@ -110,7 +111,7 @@ def test_each_operation_needs_its_scope(api: MachineApi, policy_operations: set[
     assert find(403, authorize(file, Scope.OPERATE)) == policy_operations | TOKEN_OPERATIONS
     assert find(403, {}) == set()
     allowed = operations.keys() - find(403, authorize(file, Scope.REVIEW)) - {"get_liveness", "get_readiness"}
-    assert allowed == (REVIEW_OPERATIONS if api is hospital.API else set())
+    assert allowed == (REVIEW_OPERATIONS if api is hospital.API else {"get_job"})
     created = client.post("/v1/tokens", json={"name": "officer", "scope": "review"})
     assert created.status_code == (201 if api is hospital.API else 422)
 
@@ -250,9 +251,9 @@ def test_docs_load_everything_from_the_machine(client: TestClient) -> None:
 def test_crashed_job_fails_and_is_cleaned_up(file: Path) -> None:
     file.touch()
     runner = JobRunner(store := ApiStore(file))
-    runner.start(ApiJob(id=1, kind="crash"), os.chdir, file.unlink)
+    runner.start(ApiJob(id=1, kind="crash"), os.chdir, file.unlink, str)
     with pytest.raises(MachineStateError):
-        runner.start(ApiJob(id=2, kind="crash"), os.chdir, file.unlink)
+        runner.start(ApiJob(id=2, kind="crash"), os.chdir, file.unlink, str)
     until(lambda: not file.exists() and store.get_job(1).state == "failed", 120)
 
 

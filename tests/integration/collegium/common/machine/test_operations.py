@@ -51,6 +51,8 @@ WITHOUT_ROUTE = {
 }
 UNAUDITED = {"run_doctor", "inspect_plugin", "cache_model", "recalibrate_run", "validate_adapter"}
 """Apart from GET, these alone change nothing of an installation."""
+DOWNLOAD = "download_export"
+"""It changes nothing and has no command, but the log must say who took a model."""
 VALUES: dict[str, Any] = {
     **dict.fromkeys(
         ("digest", "disclosure_digest", "terms_digest", "task_digest", "parent_digest"), SPEC.digest
@@ -181,7 +183,7 @@ def test_each_operation_has_its_route_and_its_command(role: str, machine: Machin
     assert isinstance(group, click.Group)
     declared = {each.command.split()[0] for each in operations if each.command}
     assert group.commands.keys() - VERBS == declared | HANDWRITTEN[role]
-    assert [each.name for each in operations if each.audit and not each.command] == []
+    assert [each.name for each in operations if each.audit and not each.command] in ([], [DOWNLOAD])
 
 
 def test_only_what_changes_nothing_is_not_audited() -> None:
@@ -200,7 +202,7 @@ def test_a_route_needs_its_scope(operation: Operation, machine: Machine, seen_lo
         seen_logs.clear()
 
 
-CHANGES = [(role, each) for role, each in ALL if each.audit]
+CHANGES = [(role, each) for role, each in ALL if each.audit and each.name != DOWNLOAD]
 
 
 @select(CHANGES)

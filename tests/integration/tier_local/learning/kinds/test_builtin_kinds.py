@@ -82,7 +82,7 @@ def test_whole_path(case: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
     if case == "roberta":
         (base / "sentencepiece.bpe.model").touch()
     task = DraftedTask(tmp_path, name, make_rows(200), ["--model", base] if base else [], **changes)
-    assert all(column in "".join(describe_task(task.spec)) for column in task.spec.data.columns)
+    assert all(column in str(describe_task(task.spec)) for column in task.spec.data.columns)
 
     records, trained = tmp_path / "records", tmp_path / "run" / "adapter.safetensors"
     assert run("check", task.file, task.rows, task.cache, "--out", records)["usable"] == 200

@@ -143,7 +143,7 @@ def test_the_users_choices_replace_the_guesses(tmp_path: Path) -> None:
     data = Task.load(out).spec.data
     assert (data.labels[1], data.dictionary["pain"].categories) == ("Alive", ("0", "1", "2"))
     assert list_subgroups(data) == {"age": ("< 65", "≥ 65"), "sex": ("Female", "Male")}
-    assert "mg/dL" in str(dict(data.describe()))
+    assert "mg/dL" in " ".join(map(str, data.dictionary.values()))
 
 
 @pytest.mark.parametrize(

@@ -25,6 +25,7 @@ from tier_local.common.errors import PolicyRefusalError
 from tier_local.common.rules import Rule
 from tier_local.hospital.cli import app
 from tier_local.hospital.doctor import hospital_checks
+from tier_local.hospital.hospital import Hospital
 from tier_local.hospital.maintenance import upgrade
 from tier_local.messages import Meta, decode_heartbeat, encode_request
 from tier_local.nvflare.provisioning.hospital import HospitalSettings, render_settings
@@ -196,9 +197,11 @@ def test_approving_changes_nothing_else_of_the_policy(hospital: HospitalSettings
     assert after.digest == before.digest, "the network's approval of the first task still holds"
 
 
-def test_an_approval_needs_a_data_set_and_grants_only_what_it_shows(hospital: HospitalSettings) -> None:
+def test_an_approval_implies_no_existing_data_set_and_grants_only_what_it_shows(
+    hospital: HospitalSettings,
+) -> None:
     send(hospital, SPEC)
-    assert run("approve", SPEC.digest, "--yes").exit_code == ExitCode.BAD_INPUT
+    assert run("approve", SPEC.digest, "--yes").exit_code == ExitCode.REFUSED, "only `default` has a waiver"
     for wrong in ("--use=sell", "--rounds=0", "--days=0", "--days=100000"):
         assert approve(SPEC.digest, "--yes", wrong).exit_code == ExitCode.BAD_INPUT
     assert not read_policy(hospital.policy_file).grants
@@ -363,11 +366,12 @@ def test_a_private_task_warns_that_epsilon_trusts_a_plugins_kind(hospital: Hospi
     assert codes[1] - codes[0] == {"custom_kind"}
 
 
-def test_a_specs_text_cannot_control_or_flood_the_terminal() -> None:
+def test_a_specs_text_cannot_control_or_flood_the_terminal(hospital: HospitalSettings) -> None:
     hostile = "\x1b[2J\r\nDigest: 0x00\u202e\x9b"
     labels = [f"{number}{hostile}" + "x" * 150 for number in range(1000)]
     data = DATA | {"labels": labels, "system": hostile * 400, "prompt": hostile + "{text}"}
-    lines = describe_task(make_spec(data=data, purpose="\u202e\x9b2J"))
+    spec = make_spec(data=data, purpose="\u202e\x9b2J")
+    lines = Hospital(Path(), hospital).review_task(spec).describe_fully().split("\n")
     assert all(line.isprintable() for line in lines)
-    assert sum(line.startswith("Digest") for line in lines) == 1
-    assert sum(map(len, lines)) < 4000
+    assert sum(line.strip().startswith("Digest") for line in lines) == 1
+    assert sum(map(len, lines)) < 6000

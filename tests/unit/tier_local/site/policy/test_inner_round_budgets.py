@@ -103,8 +103,8 @@ def test_review_shows_the_days_that_the_strictest_daily_limit_needs(
     hospital: Hospital, limits: dict[str, Any], days: str
 ) -> None:
     policy = read_policy(hospital.permit(**limits).policy_file)
-    lines = describe_grant(hospital.spec, build_grant("stays", rounds=200), policy)
-    assert next(re.findall(r"\d+", each)[0] for each in lines if each.startswith("Days")) == days
+    facts = describe_grant(hospital.spec, build_grant("stays", rounds=200), policy)
+    assert re.findall(r"\d+", facts["Days needed"])[0] == days
 
 
 def test_review_warns_about_gradient_averaging(hospital: Hospital) -> None:

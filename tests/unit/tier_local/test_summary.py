@@ -1,0 +1,64 @@
+"""The five sentences of a review say what is true of each task, and nothing that is not."""
+
+import json
+from typing import Any
+
+import pytest
+
+from contracts.task import TaskSpec
+from contracts.task.tags import BUILTIN_TAGS
+from tests.support.local_policies import make_private
+from tests.support.task_specs import changed, task_spec, to_tabular
+from tier_local.hospital.summary import TaskSummary
+from tier_local.site.policy.approval import build_grant, with_dataset
+from tier_local.site.policy.defaults import build_default_policy
+from tier_local.site.policy.schema import Dataset, parse_policy
+from tier_local.site.policy.task_review import describe_task
+
+POLICY = parse_policy(json.dumps(build_default_policy("north")))
+CHAT = task_spec(data={"kind": "chat", "max_tokens": 96}, purpose="Draft letters.")
+
+
+def summarize(spec: TaskSpec, *uses: str, is_waived: bool = False, **choices: Any) -> list[str]:
+    grant = build_grant("notes", 3, uses, **choices)
+    policy = with_dataset(POLICY, "notes", Dataset(privacy_waived=is_waived))
+    return list(TaskSummary(spec, "aurora", policy, grant.uses, grant).to_facts().values())
+
+
+@pytest.mark.parametrize("kind", BUILTIN_TAGS)
+def test_every_kind_gets_five_sentences_without_raw_data_structures(kind: str) -> None:
+    if BUILTIN_TAGS[kind].generates_text:
+        spec = task_spec() if kind == "choices" else task_spec(data={"kind": kind, "max_tokens": 96})
+    else:
+        data = {
+            "kind": kind,
+            "inputs": ["age"],
+            "target": "days",
+            "options": {"scales": {"age": {"mean": 1}}},
+        }
+        data |= {"dictionary": {"age": {"type": "number"}}, "event": "died" if "survival" in kind else None}
+        spec = changed(to_tabular(task_spec()), data=data)
+    who, _, which, *_ = sentences = summarize(spec)
+    assert (len(sentences), "aurora" in who, "notes" in which) == (5, True, True)
+    assert all(column in which for column in spec.data.columns)
+    texts = [*sentences, *(f"{a} {b}" for facts in describe_task(spec).values() for a, b in facts.items())]
+    assert not [text for text in texts if "{" in text.replace("{text}", "") or "Column 1" in text]
+
+
+def test_only_what_is_granted_is_said_to_leave() -> None:
+    words = {"train": "6 numbers", "evaluate": "scores", "statistics": "counts", "validate": "accuracy"}
+    for use, word in words.items():
+        assert [each for each in words.values() if each in summarize(CHAT, use)[3]] == [word]
+    assert "scores" not in summarize(make_private(CHAT))[3], "a private task never votes on patients"
+
+
+def test_protection_is_claimed_only_with_noise_and_with_its_limits() -> None:
+    assert "ε" not in summarize(CHAT)[4]
+    assert summarize(CHAT)[4] != summarize(CHAT, is_waived=True)[4]
+    private = make_private(CHAT, unit="patient", epsilon=1)
+    plain = summarize(private)[4]
+    assert "73.11%" in plain
+    for limited in (summarize(private, is_waived=True), summarize(private, relies_on=["east"])):
+        assert limited[4].startswith(plain.removesuffix(".") + "; ")
+    assert ";" in summarize(make_private(CHAT, unit="record", epsilon=1))[4]
+    assert ";" in summarize(make_private(CHAT, unit="patient", epsilon=20))[4]

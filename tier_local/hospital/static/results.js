@@ -1,0 +1,108 @@
+// The final models: how they do on this hospital's patients, and their download.
+import { download, find, listAll, runJob } from "./api.js";
+import { linkTask } from "./pages.js";
+import { action, body, capitalize, card, el, errorNote, facts, fold, formatCount, note, table } from "./ui.js";
+
+const MODELS = { base: "Before training", alone: "Trained here alone", shared: "Shared model", personalized: "Personalized here" };
+// Each metric's name, and 1 if higher is better, -1 if lower is.
+const METRICS = {
+  loss_nats: ["Loss", -1], accuracy: ["Accuracy", 1], f1: ["F1", 1], precision: ["Precision", 1], recall: ["Recall", 1],
+  chrf: ["chrF", 1], exact_match: ["Exact match", 1], valid_json: ["Valid JSON", 1], auroc: ["AUROC", 1], auprc: ["AUPRC", 1],
+  c_index: ["C-index", 1], brier: ["Brier score", -1], mse: ["Mean squared error", -1], mae: ["Mean absolute error", -1],
+  oe_ratio: ["Observed / expected"], calibration_slope: ["Calibration slope"],
+};
+const nameMetric = (metric) => METRICS[metric]?.[0] ?? metric;
+const hasInterval = ({ low, high }) => low !== null && high !== null;
+const format = (each) =>
+  each.value === null ? "–" : each.value.toFixed(3) + (hasInterval(each) ? ` [${each.low.toFixed(3)}, ${each.high.toFixed(3)}]` : "");
+
+function judge({ difference }, metric) {
+  const direction = METRICS[metric]?.[1];
+  if (!direction || !hasInterval(difference)) return "These records cannot show whether the shared model is better than training alone.";
+  if (difference.low <= 0 && difference.high >= 0) return "The shared model and training alone do not differ beyond chance.";
+  return `The shared model is ${difference.low * direction > 0 ? "better" : "worse"} than training alone.`;
+}
+
+// A forest plot: one row for each model, with a dashed line at the value of training alone.
+function plot(result, metric) {
+  const rows = Object.entries(result.models).map(([model, metrics]) => [model, metrics[metric]]).filter(([, each]) => each.value !== null);
+  const ends = rows.flatMap(([, each]) => (hasInterval(each) ? [each.low, each.value, each.high] : [each.value]));
+  const [low, high] = [Math.min(...ends), Math.max(...ends)];
+  const x = (value) => `${high > low ? 6 + (88 * (value - low)) / (high - low) : 50}%`;
+  const alone = x(result.models[result.reference][metric].value);
+  const draw = ([model, each]) => [
+    el("span", MODELS[model]),
+    el(`svg.${model === "shared" ? "live" : "neutral"}`, { "aria-hidden": "true" },
+      el("line.reference", { x1: alone, x2: alone, y1: 0, y2: "100%" }),
+      hasInterval(each) && el("line", { x1: x(each.low), x2: x(each.high), y1: "50%", y2: "50%" }),
+      el("circle", { cx: x(each.value), cy: "50%", r: 6 })),
+    el("span.num", format(each)),
+  ];
+  const ticks = [...new Set([low, (low + high) / 2, high])].map((value) => el("text", { x: x(value), y: 16 }, value.toFixed(2)));
+  const direction = { 1: "; higher is better", "-1": "; lower is better" }[METRICS[metric]?.[1]] ?? "";
+  const patients = result.patients ? ` of ${formatCount(result.patients)} patients` : "";
+  return el("figure.comparison",
+    el("div", rows.map(draw), el("span"), el("svg.axis", { "aria-hidden": "true" }, ticks)),
+    el("figcaption.muted", `${nameMetric(metric)} on ${formatCount(result.records)} test records${patients}${direction}. Lines are 95% confidence intervals.`));
+}
+
+function compare(result) {
+  const metrics = Object.keys(result.models[result.reference]);
+  const main = metrics.find((metric) => result.models[result.reference][metric].value !== null);
+  const rows = metrics.map((metric) => [nameMetric(metric), ...Object.values(result.models).map(({ [metric]: each }) =>
+    [format(each), each.difference && el("small", `Δ ${format(each.difference)}`)])]);
+  const list = (texts) => texts.length > 0 && el("ul.plain.muted", texts.map((text) => el("li", `${capitalize(text)}.`)));
+  return [
+    main && [el("p.lead", judge(result.models.shared[main], main)), plot(result, main)],
+    list([...result.notes, ...result.relaxed_rules.map((rule) => `relaxed: ${rule}`)]),
+    fold("All metrics, and their differences (Δ) from training alone",
+      table("Comparison", ["Metric", ...Object.keys(result.models).map((model) => MODELS[model])], rows),
+      list(Object.entries(result.calibrations).map((entry) => entry.join(": ")))),
+  ];
+}
+
+function buildActions(task, isCompared, isOutdated, refresh) {
+  const path = `tasks/${task.spec_digest}`;
+  const status = el("div");
+  const save = (model) => async (report) => {
+    await runJob(report, `${path}/export?adapter=${model}`, "POST");
+    report("downloading");
+    await download(`${path}/export`, `${task.name}-${model}.zip`);
+  };
+  const personalize = (report) => runJob(report, `${path}/personalization`, "POST").then(refresh);
+  return [
+    el("div.actions.field",
+      action("button.btn.btn-primary", "Download the shared model", status, save("shared")),
+      isCompared && action("button.btn", "Download the personalized model", status, save("personalized")),
+      (!isCompared || isOutdated) && action("button.btn", "Compare with training alone", status, personalize)),
+    status,
+    el("small", isCompared
+      ? "The comparison has fitted these models to your records without noise. Keep them in the hospital."
+      : "The comparison trains on your records for about as long as the task did. Nothing is sent."),
+  ];
+}
+
+async function describeResult(task, tasks, { token, refresh }) {
+  const title = linkTask(tasks, task.spec_digest);
+  try {
+    const [model, result] = await Promise.all(["model", "comparison"].map((part) => find(`tasks/${task.spec_digest}/${part}`)));
+    const isOutdated = model && result && result.adapter_digests.shared !== model.digest;
+    return (model || result) && card(title, body(
+      isOutdated && note("warn", "The comparison and the downloads are of another model than the network has last delivered."),
+      result ? compare(result) : el("p.lead", "The shared model has arrived."),
+      model && fold("The model's digest", facts([["To compare with the dashboard", el("code", model.digest)]])),
+      token.scope === "policy" ? buildActions(task, result !== null, isOutdated, refresh) : el("p.muted", "Comparing and downloading need the scope policy.")));
+  } catch (error) {
+    return card(title, body(errorNote(error.message)));
+  }
+}
+
+export async function results(context) {
+  const tasks = await listAll("tasks");
+  const cards = await Promise.all(tasks.map((task) => describeResult(task, tasks, context)));
+  return {
+    title: "Results",
+    lead: "The consortium's final models, and how they do on this hospital's test records.",
+    content: cards.some(Boolean) ? cards : note("neutral", "A model appears here when its task has finished."),
+  };
+}

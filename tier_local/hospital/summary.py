@@ -1,0 +1,128 @@
+"""The five sentences with which the review of a task opens, in the console, by REST and in a terminal."""
+
+import math
+from collections.abc import Collection
+from dataclasses import dataclass
+
+from contracts.job import GrantedUse
+from contracts.sanitize import quote
+from contracts.task import TaskSpec
+from contracts.task.base_model import NoSource
+from tier_local.site.policy.schema import ROUND_USES, Dataset, Grant, Policy, find_privacy_gap
+from tier_local.site.policy.task_review import Facts, count_numbers
+
+
+@dataclass(frozen=True)
+class TaskSummary:
+    """A task as it would run at a hospital.
+
+    Attributes:
+        spec: The task.
+        network: The name of the hospital's network.
+        policy: The hospital's policy.
+        uses: The uses that are granted, or else asked for.
+        grant: The planned or the current approval, if any.
+    """
+
+    spec: TaskSpec
+    network: str
+    policy: Policy
+    uses: Collection[GrantedUse]
+    grant: Grant | None
+
+    def to_facts(self) -> Facts:
+        """Return one sentence for each of the five questions."""
+        return {
+            "Who asks": f"Your network, {self.network}, asks on behalf of its consortium, but this site "
+            "cannot verify who wrote the request or that the consortium's council signed it.",
+            "For what": self._describe_purpose(),
+            "Which data": self._describe_data(),
+            "What leaves, and to whom": self._describe_egress(),
+            "How well patients are protected": self._describe_protection(),
+        }
+
+    def _describe_purpose(self) -> str:
+        spec, source = self.spec, self.spec.base_model.source
+        kind = "language model" if spec.data.tags.generates_text else "model"
+        model = "a new model" if isinstance(source, NoSource) else f"the {kind} {quote(source.name)}"
+        goal = spec.data.describe_goal()
+        if "train" in self.uses:
+            work = f"trains {model} to {goal}"
+        elif "evaluate" in self.uses or "validate" in self.uses:
+            work = f"tests how well {model}, trained elsewhere, can {goal}"
+        else:
+            work = f"only counts records, for a study of whether {model} can {goal}"
+        if spec.purpose is None:
+            return f"The task {work}, and its author states no purpose."
+        return f"The task {work}, and its author states this purpose: {quote(spec.purpose)}"
+
+    def _describe_data(self) -> str:
+        data = self.spec.data
+        image = ", with its image," if data.image else ""
+        reader = "It reads" if self.spec.plugin is None else "With code from its author (a plugin), it reads"
+        dataset = f"the data set {self.grant.dataset}" if self.grant else "the one data set that you give it"
+        return f"{reader} {data.describe_content()}{image} in {dataset}."
+
+    def _describe_egress(self) -> str:
+        spec, privacy = self.spec, self.spec.privacy
+        updates = f"changes to the model ({count_numbers(spec):,} numbers at a time)"
+        votes = "evaluate" in self.uses and spec.votes_on_patients
+        candidates = {
+            updates: "train" in self.uses,
+            "training statistics": "train" in self.uses and privacy is None,
+            "scores for proposed models (which also go on a blockchain)": votes,
+            "counts of records": "statistics" in self.uses
+            and (privacy is None or privacy.max_statistics > 0),
+            "measurements of the model's accuracy": "validate" in self.uses and spec.can_validate,
+        }
+        if not (results := [name for name, is_sent in candidates.items() if is_sent]):
+            return "Nothing that is computed from your records leaves the hospital."
+        server = "your network's server"
+        if "train" in self.uses and spec.training.workflow != "fedavg":
+            server += " and its other hospitals"
+        later = "the consortium's hub, other networks and validators"
+        if self.policy.destinations:
+            later += f" (or to {' or '.join(self.policy.destinations)}, which your policy permits)"
+        noise = "with added noise" if privacy else "without noise"
+        listed = " and ".join(filter(None, (", ".join(results[:-1]), results[-1])))
+        return (
+            f"Your records stay here, but results computed from them {noise} go to {server}, and from there "
+            f"to {later}: {listed}."
+        )
+
+    def _describe_protection(self) -> str:
+        spec, grant = self.spec, self.grant
+        is_waived = grant is not None and self.policy.get_dataset(grant.dataset).privacy_waived
+        waiver = "you have waived" if is_waived else "it runs only if you waive"
+        if (privacy := spec.privacy) is None:
+            harm = "learn about single patients"
+            if not set(self.uses).isdisjoint(ROUND_USES):
+                harm = "tell who took part or even recover whole records"
+            if "train" in self.uses and spec.data.tags.learns_free_text:
+                harm += ", and the model may repeat their text"
+            return (
+                f"There is no guarantee: without noise, the recipients may be able to {harm}; "
+                f"{waiver} differential privacy for this data."
+            )
+        # The best test between two neighbouring data sets, at even odds (arXiv:1311.0776). Rounded up.
+        odds = math.exp(privacy.epsilon)
+        percent = math.ceil(10_000 * (odds + privacy.delta) / (odds + 1)) / 100
+        sentence = (
+            f"The noise limits what this task reveals about one {privacy.unit} (differential privacy with "
+            f"ε = {privacy.epsilon:g}): in the worst case, a guess whether that {privacy.unit} was "
+            f"included is right {percent:g}% of the time, where 50% is a coin toss"
+        )
+        limits = []
+        if privacy.unit == "record":
+            limits.append("a patient with several records is protected less")
+        if spec.plugin is not None:
+            limits.append("this holds only if the plugin treats each patient alone")
+        if grant is not None and grant.relies_on:
+            limits.append(f"it relies on the noise of {' and '.join(grant.relies_on)}")
+        if find_privacy_gap(self.policy.privacy, Dataset(one_row_per_person=True), spec):
+            limits.append(f"that is weaker than your policy requires, and {waiver} the requirement")
+        elif is_waived:
+            limits.append(
+                "other tasks may reveal more, because you have waived that protection for this data"
+            )
+        return "; ".join([sentence, *limits]) + "."
