@@ -13,7 +13,7 @@ from sqlalchemy import delete, select
 
 from collegium.common.cli.output import bad_input
 from collegium.common.database.engine import open_engine
-from collegium.common.system.files import atomic_write, atomic_writer, staging_folder, sync_folder
+from collegium.common.system.files import atomic_write, atomic_writer, sync_folder
 from collegium.common.system.privileges import acting_as
 from collegium.common.web.audit_context import build_local_context
 from deploy.hub import steps
@@ -27,6 +27,7 @@ from orchestrator.common.errors import DigestMismatchError
 from orchestrator.composition import open_database
 from orchestrator.database.tables import all_tables
 from orchestrator.identity.tables import SessionRecord, TokenRecord
+from orchestrator.migrations.revision import revisions
 from orchestrator.settings import Settings
 
 KEPT_TABLES = {
@@ -35,6 +36,7 @@ KEPT_TABLES = {
     *("names", "policies", "spec_metadata"),
 }
 """These mean the same under any contracts. The audit log is anchored anew, from its first row."""
+_DEPLOYMENT_FILE = "deployment.json"
 
 
 def require_ended_tasks(settings: Settings) -> None:
@@ -59,7 +61,9 @@ def retire_contracts(settings: Settings, version: int) -> steps.StatusLines:
 
     Safe to repeat after an interruption, because the deployment file is removed last.
     """
-    if not (archive := settings.state_folder / f"contracts-{version}").exists():
+    archive = settings.state_folder / f"contracts-{version}"
+    # Until the migration, the earlier release may have run again since an earlier attempt.
+    if steps.read_schema_revision(settings) != revisions()[-1] or not (archive / _DEPLOYMENT_FILE).exists():
         yield from _write_archive(settings, archive)
     yield f"the archive of the old contracts' tasks and artifacts, which no backup includes: {archive}"
     yield f"the database's tables, revision {steps.migrate_database(settings)}"
@@ -80,20 +84,19 @@ def retire_contracts(settings: Settings, version: int) -> steps.StatusLines:
 
 
 def _write_archive(settings: Settings, archive: Path) -> steps.StatusLines:
-    with staging_folder(archive) as folder:
-        atomic_write(folder / "deployment.json", settings.deployment_file.read_bytes())
-        with dump_database(settings) as dump, atomic_writer(folder / dump_file_name(settings)) as copy:
-            shutil.copyfileobj(dump, copy)
-        # The hub will delete them, because nothing refers to them any more.
-        store, digests = list_artifacts(settings)
-        for digest in digests:
-            (file := folder / "artifacts" / digest[2:4] / digest[2:]).parent.mkdir(
-                parents=True, exist_ok=True
-            )
-            try:
-                with atomic_writer(file) as copy:
-                    copy.writelines(read_artifact(find_service_user(settings), store, digest))
-            except DigestMismatchError:
-                yield f"no copy of the damaged artifact {digest}"
-        folder.rename(archive)
-    sync_folder(archive.parent)
+    """Create or update the archive. Its deployment file comes last, and marks it as complete."""
+    archive.mkdir(mode=0o700, exist_ok=True)
+    with dump_database(settings) as dump, atomic_writer(archive / dump_file_name(settings)) as copy:
+        shutil.copyfileobj(dump, copy)
+    # The hub will delete them, because nothing refers to them any more.
+    store, digests = list_artifacts(settings)
+    for digest in digests:
+        (file := archive / "artifacts" / digest[2:4] / digest[2:]).parent.mkdir(parents=True, exist_ok=True)
+        try:
+            with atomic_writer(file) as copy:
+                copy.writelines(read_artifact(find_service_user(settings), store, digest))
+        except DigestMismatchError:
+            yield f"no copy of the damaged artifact {digest}"
+    atomic_write(archive / _DEPLOYMENT_FILE, settings.deployment_file.read_bytes())
+    for folder in (archive, archive.parent):
+        sync_folder(folder)

@@ -16,7 +16,7 @@ from collegium.common.system.settings_file import InvalidSettingsError
 from contracts.protocol.abi import CONTRACT_VERSION
 from contracts.versions import HUB_SETTINGS
 from deploy.consortium.deployed.ports import reserve_port
-from deploy.hub import steps
+from deploy.hub import retirement, steps
 from deploy.hub.builtin_chain.service import ensure_chain_runs
 from deploy.hub.retirement import KEPT_TABLES
 from orchestrator.database.tables import all_tables
@@ -53,17 +53,24 @@ def execute(file: Path, query: str) -> list[Any]:
 def test_a_hub_archives_earlier_contracts(release: str, tmp_path: Path) -> None:
     home, facts = load(release, "hub", tmp_path)
     database, deployment = home / "database/hub.sqlite3", (home / "deployment.json").read_bytes()
-    documents, digest = execute(database, "SELECT * FROM chain_documents"), sha256(b"model").hexdigest()
-    (artifact := home / "artifacts" / digest[:2] / digest).parent.mkdir()
-    artifact.write_bytes(b"model")
+    digest, task = sha256(b"model").hexdigest(), json.dumps({"task": 9, "ended_unix_s": 5})
     with patch.dict(os.environ, COLLEGIUM_CONFIG=str(home / "hub.toml")):
         with patch.object(steps, "migrate_database", side_effect=bad_input("interrupted")):
+            run("hub", "upgrade", exit_code=2)
+        # The operator goes back to the earlier release, and runs another task.
+        execute(database, f"INSERT INTO chain_documents VALUES ('task', '9', 3, NULL, '{task}')")
+        (artifact := home / "artifacts" / digest[:2] / digest).parent.mkdir()
+        artifact.write_bytes(b"model")
+        documents = execute(database, "SELECT * FROM chain_documents")
+        revision = execute(database, "SELECT * FROM alembic_version")
+        with patch.object(retirement, "open_database", side_effect=bad_input("interrupted")):
             run("hub", "upgrade", exit_code=2)
         run("hub", "upgrade")
     (archive,) = home.glob("contracts-*")
     assert (archive / "deployment.json").read_bytes() == deployment
     assert (archive / artifact.relative_to(home)).read_bytes() == b"model"
-    assert execute(archive / "database.sqlite3", "SELECT * FROM chain_documents") == documents != []
+    assert execute(archive / "database.sqlite3", "SELECT * FROM chain_documents") == documents
+    assert execute(archive / "database.sqlite3", "SELECT * FROM alembic_version") == revision
     assert saved_states.read_hub_facts(home) == facts
     assert ("retire_contracts",) in execute(database, "SELECT operation FROM audit_log")
     assert execute(database, "SELECT * FROM chain_documents") == []
