@@ -187,11 +187,18 @@ class TaskTracker:
                 self._decisions.write(each.key, "done")
 
     def _follow_hospitals(self, tasks: Sequence[TrackedTask]) -> None:
-        """Approve the tasks that a hospital wants, unless the operator has decided about them."""
+        """Approve a task for as long as a hospital wants it, unless the operator has decided about it."""
         for each in tasks:
-            terms, is_open = each.offer.terms, each.decision == "offered" and not each.offer.is_over
-            if terms and is_open and each.is_wanted and self._decisions.read(each.key) is None:
-                self._decisions.write(each.key, "approved", terms.digest)
+            if (task := each.offer.task) is None or each.offer.is_over or each.decision == "ready":
+                continue
+            said, terms = self._decisions.read(task), each.offer.terms
+            is_known = all(own.obstacle != "not_connected" for own in each.hospitals.values())
+            if terms and each.is_wanted:
+                if said is None:
+                    self._decisions.write(task, "approved", terms.digest, is_delegated=True)
+            # A new task's first report can still be about the template with the same spec.
+            elif said is not None and said.is_delegated and is_known:
+                self._decisions.delete(task)
 
     def _find_delegated_terms(self, number: int) -> Terms | None:
         """Return a task's terms, if the hospitals decide about them."""

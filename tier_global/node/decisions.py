@@ -22,11 +22,15 @@ log = logging.getLogger("collegium.node")
 
 
 class OperatorDecision(BaseModel):
-    """A decision about a task. An approval holds only for the terms with this digest."""
+    """A decision about a task. An approval holds only for the terms with this digest.
+
+    One that `is_delegated` follows the hospitals' decisions, and ends when none of them wants the task.
+    """
 
     status: Status
     terms_digest: str | None
     since_unix_s: int
+    is_delegated: bool = False
 
 
 class Decisions:
@@ -50,10 +54,14 @@ class Decisions:
         found = self.read(task)
         return found is not None and (found.status, found.terms_digest) == ("approved", terms_digest)
 
-    def write(self, key: int | str, status: Status, terms_digest: str | None = None) -> None:
+    def write(
+        self, key: int | str, status: Status, terms_digest: str | None = None, *, is_delegated: bool = False
+    ) -> None:
         """Store a decision in place of any earlier one."""
-        now_unix_s = int(time.time())
-        self._store(key, OperatorDecision(status=status, terms_digest=terms_digest, since_unix_s=now_unix_s))
+        decision = OperatorDecision(
+            status=status, terms_digest=terms_digest, since_unix_s=int(time.time()), is_delegated=is_delegated
+        )
+        self._store(key, decision)
 
     def adopt_refusal(self, task: int, refused_unix_s: int) -> None:
         """Store a refusal that was entered elsewhere, once, unless the operator has decided here since."""

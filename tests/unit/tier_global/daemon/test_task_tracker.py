@@ -237,6 +237,19 @@ def test_a_single_hospital_decides_once(tmp_path: Path, monkeypatch: pytest.Monk
     assert [node.follow(VIEW, each) for each in ("refused", "ready")] == ["offered", "approved"]
 
 
+def test_a_followed_approval_ends_with_its_reason_but_an_operators_does_not(tmp_path: Path) -> None:
+    node = Node(tmp_path, follows_hospitals=True)
+    assert node.follow(VIEW, "ready") == "approved"
+    assert node.follow(VIEW, "ready", "not_connected") == "approved"
+    assert node.follow(VIEW, "approved", "statistics_only") == "offered"
+    assert node.follow(VIEW, "ready") == "approved"
+    set_settings(node.config.file, follows_hospitals=False)
+    node = Node(tmp_path)
+    assert node.follow(VIEW, "ready") == "offered"
+    node.decisions.write(1, "approved", TERMS.digest)
+    assert node.follow(VIEW, "refused") == "approved"
+
+
 @pytest.mark.parametrize("case", ["not delegated", "paid", "repeated", "refused", "revoked"])
 def test_some_decisions_stay_with_the_operator(case: str, tmp_path: Path) -> None:
     delegate_decisions(Node(tmp_path, follows_hospitals=case != "not delegated").config.file)
