@@ -14,7 +14,7 @@ from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError,
 
 from collegium.common.cli.exit_codes import ExitCode
 from contracts.aggregation.spec import MAX_CONTRIBUTIONS
-from contracts.api.rounds import ProbeMetric
+from contracts.api.rounds import VoterMetric
 from contracts.api.statistics import DatasetStatistics
 from contracts.api.status import SiteHeartbeat
 from contracts.digests import Digest
@@ -247,6 +247,8 @@ class LossSums(_StrictModel):
     pooled_loss_sum_nats: float = 0.0
     pooled_records: Count = 0
     """Records that are in none of the strata's sums, because those would describe too few patients."""
+    classified_records: Count = 0
+    correct_records: Count = 0
 
     @classmethod
     def from_stratum_sums(cls, sums: StratumSums) -> Self:
@@ -256,6 +258,8 @@ class LossSums(_StrictModel):
             records=tuple(map(int, sums.record_counts)),
             pooled_loss_sum_nats=sums.pooled_loss_sum,
             pooled_records=int(sums.pooled_records),
+            classified_records=int(sums.classified_records),
+            correct_records=int(sums.correct_records),
         )
 
     def to_stratum_sums(self, strata: int) -> StratumSums:
@@ -273,6 +277,8 @@ class LossSums(_StrictModel):
             record_counts=np.array(self.records, dtype=np.int64),
             pooled_loss_sum=self.pooled_loss_sum_nats,
             pooled_records=self.pooled_records,
+            classified_records=self.classified_records,
+            correct_records=self.correct_records,
         )
 
 
@@ -314,7 +320,7 @@ class VoteReply(_StrictModel):
 
     type: Literal["vote"] = "vote"
     sums: dict[str, LossSums]
-    probe_metric: ProbeMetric | None = None
+    probe_metric: VoterMetric | None = None
 
 
 class StatisticsReply(_StrictModel):

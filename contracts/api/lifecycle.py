@@ -5,7 +5,7 @@ the task's end are facts of the chain, which every party adds with `derive_state
 names and times, and permit nothing. They only decide whether others wait for their sender.
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Annotated, Literal, Self, get_args
 
 from pydantic import BaseModel, ConfigDict, Field
@@ -215,7 +215,8 @@ class NetworkTask(LifecycleModel):
 
     `task` is null while the spec is a template, for which the hospitals are only asked for counts. The
     network's `decision` is `approved` once its operator has approved, and `ready` once the node has signed.
-    `waits` are those within the network.
+    `waits` are those within the network. With `has_unnamed_hospitals`, it leaves out some hospitals and their
+    waits, because they do not share their status.
     """
 
     spec_digest: Digest
@@ -223,6 +224,17 @@ class NetworkTask(LifecycleModel):
     decision: Decision
     hospitals: Annotated[dict[Name, Participation], Field(max_length=MAX_SITES)]
     waits: Annotated[tuple[Wait, ...], Field(max_length=MAX_WAITS)] = ()
+    has_unnamed_hospitals: bool = False
+
+    def restrict_to(self, named: Collection[str]) -> Self:
+        """Return a copy that says nothing about any hospital but these."""
+        return self.model_copy(
+            update={
+                "hospitals": {name: each for name, each in self.hospitals.items() if name in named},
+                "waits": tuple(each for each in self.waits if each.party != "hospital" or each.name in named),
+                "has_unnamed_hospitals": any(name not in named for name in self.hospitals),
+            }
+        )
 
 
 class Offer(LifecycleModel):
@@ -275,11 +287,13 @@ class HospitalReports(LifecycleModel):
     Attributes:
         sites: The latest reports of the hospitals that have sent one since the server started.
         connected: The hospitals that are reporting now.
+        shares_status: Whether each of the `sites` lets the hub know its name and state, if it has said.
         missing_files: The offers' files that the node must still send.
     """
 
     sites: Annotated[dict[Name, Participations], Field(max_length=MAX_SITES)] = {}
     connected: Annotated[tuple[Name, ...], Field(max_length=MAX_SITES)] = ()
+    shares_status: Annotated[dict[Name, bool], Field(max_length=MAX_SITES)] = {}
     missing_files: Annotated[tuple[Digest, ...], Field(max_length=2 * MAX_TASKS)] = ()
 
 

@@ -6,7 +6,7 @@ from pydantic import Field
 
 from contracts.api.base import Name, ResponseModel
 from contracts.api.nodes import PrivacySpentResponse
-from contracts.api.rounds import ProbeMetric
+from contracts.api.rounds import VoterMetric
 from contracts.api.status import Privacy
 
 _Count = Annotated[int, Field(ge=0, lt=1 << 53)]
@@ -147,7 +147,7 @@ class ModelCardResponse(ResponseModel):
     `lineage` runs from the initial adapter to this model. `limits` lists the caveats.
     `privacy` is the limit in the task spec, and `privacy_spent` what hospitals report for the whole task.
     With `privacy`, hospitals withhold their record counts and training losses, and the validation's counts
-    carry noise. `probe_metric` is the model's result on the task's probe records.
+    carry noise. `voter_metric` is the model's result on probe or held-out records.
     """
 
     model: ModelResponse
@@ -163,7 +163,7 @@ class ModelCardResponse(ResponseModel):
     lineage: tuple[AncestorResponse, ...]
     contributions: tuple[ContributionResponse, ...]
     networks: tuple[ContributorResponse, ...]
-    probe_metric: ProbeMetric | None = None
+    voter_metric: VoterMetric | None = None
     privacy: Privacy | None
     privacy_spent: tuple[PrivacySpentResponse, ...]
     limits: tuple[CardLimitation, ...]

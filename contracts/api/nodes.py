@@ -53,7 +53,8 @@ class SiteResponse(ResponseModel):
 class NetworkStatusResponse(ResponseModel):
     """A network's sites and certificate expiry. `last_contact_unix_s` is null if it never reported.
 
-    `is_compatible` is false if the node's `version` cannot take part in this hub's rounds.
+    `is_compatible` is false if the node's `version` cannot take part in this hub's rounds. `unnamed_sites`
+    counts the further hospitals, which do not share their status.
     """
 
     last_contact_unix_s: int | None
@@ -61,6 +62,7 @@ class NetworkStatusResponse(ResponseModel):
     sites: tuple[SiteResponse, ...]
     version: str | None = None
     is_compatible: bool = True
+    unnamed_sites: int = 0
 
 
 class SiteEgressResponse(ResponseModel):

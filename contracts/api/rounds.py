@@ -1,5 +1,7 @@
 """Schemas for a round, the messages that nodes submitted in it, and comments."""
 
+from collections.abc import Collection
+from statistics import median_low, mode
 from typing import Annotated, Literal
 
 from pydantic import (
@@ -104,15 +106,31 @@ class GrantResponse(ResponseModel):
     secret: str = Field(repr=False)
 
 
-class ProbeMetric(BaseModel):
-    """A model's main metric on the probe records, such as `auroc` or `accuracy`, with its 95% interval."""
+class VoterMetric(BaseModel):
+    """A model's main metric, such as `auroc` or `accuracy`, with its 95% interval. It decides nothing.
+
+    Voters measure it on the task's probe records, or on their hospitals' held-out records.
+    """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
     name: Annotated[str, Field(pattern=r"^\w{1,64}$")]
+    source: Literal["probes", "heldout"]
     value: FiniteFloat
     low: FiniteFloat
     high: FiniteFloat
+
+    @classmethod
+    def from_reports(cls, reports: Collection["VoterMetric"]) -> "VoterMetric":
+        """Return the lower medians of the values and of the intervals' ends, for the most reported metric."""
+        name, source = mode((each.name, each.source) for each in reports)
+        rows = [
+            (each.value, each.low, each.high)
+            for each in reports
+            if (each.name, each.source) == (name, source)
+        ]
+        value, low, high = map(median_low, zip(*rows, strict=True))
+        return cls(name=name, source=source, value=value, low=low, high=high)
 
     def __str__(self) -> str:
         return f"{self.name} {self.value:.3f} [{self.low:.3f}, {self.high:.3f}]"
@@ -122,8 +140,8 @@ class RoundResponse(ResponseModel):
     """A round. `deadline_unix_s` is 0 if the current phase has no deadline.
 
     `sealed` lists all nodes that submitted a sealed proposal, and `proposals` the opened ones. `gas` is the
-    hub's gas use by transaction kind, and `seconds` the duration of each phase. In a task with probe
-    records, a final round has its model's `probe_metric`, which is the median of the voters' reports.
+    hub's gas use by transaction kind, and `seconds` the duration of each phase. A final round has its model's
+    `voter_metric`, the median of the voters' reports, if the task has probe records or reports accuracy.
     """
 
     final: bool
@@ -147,7 +165,7 @@ class RoundResponse(ResponseModel):
     phases: tuple[PhaseResponse, ...]
     gas: dict[str, int]
     seconds: dict[str, int]
-    probe_metric: ProbeMetric | None = None
+    voter_metric: VoterMetric | None = None
 
     @property
     def waiting_for(self) -> tuple[str, ...]:

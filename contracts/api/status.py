@@ -3,6 +3,7 @@
 They contain only codes and numbers, all with limits, because no party trusts the one before it.
 """
 
+from collections.abc import Collection
 from typing import Annotated, Literal, Self
 
 from pydantic import BaseModel, ConfigDict, Field, StrictBool, TypeAdapter, model_validator
@@ -142,13 +143,25 @@ class JobProgress(_StatusModel):
 
 
 class NetworkStatus(_StatusModel):
-    """All sites, tasks and running jobs, and the earliest expiry of the server, node and CA certificates."""
+    """All sites, tasks and running jobs, and the earliest expiry of the server, node and CA certificates.
+
+    `unnamed_sites` counts the further hospitals, which do not share their status.
+    """
 
     sites: Annotated[tuple[SiteStatus, ...], Field(max_length=MAX_SITES)]
     certificate_expires_unix_s: UnixSeconds | None = None
     jobs: Annotated[tuple[JobProgress, ...], Field(max_length=MAX_JOBS)] = ()
     tasks: Annotated[tuple[NetworkTask, ...], Field(max_length=MAX_TASKS)] = ()
     version: Version | None = None
+    unnamed_sites: Annotated[StrictInteger, Field(ge=0, le=MAX_SITES)] = 0
+
+    def restrict_to(self, named: Collection[str]) -> Self:
+        """Return a copy that only counts the hospitals other than these."""
+        sites = tuple(each for each in self.sites if each.name in named)
+        tasks = tuple(each.restrict_to(named) for each in self.tasks)
+        return self.model_copy(
+            update={"sites": sites, "tasks": tasks, "unnamed_sites": len(self.sites) - len(sites)}
+        )
 
     @model_validator(mode="after")
     def _sites_and_tasks_are_named_once(self) -> Self:

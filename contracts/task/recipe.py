@@ -81,3 +81,8 @@ class Recipe(BaseModel):
 def list_proposals(recipes: Iterable[Recipe]) -> list[str]:
     """Return the sorted digests of all proposals that the recipes use."""
     return sorted({digest for recipe in recipes for digest in recipe.proposals})
+
+
+def find_aggregate(recipes: Mapping[str, Recipe]) -> str | None:
+    """Return the name of the candidate whose metric a job reports: the first aggregate, if there is one."""
+    return min((name for name, each in recipes.items() if each.weights), default=None)

@@ -242,6 +242,14 @@ class TaskSpec(SpecModel):
         return self.privacy is None and self.probes is None
 
     @property
+    def reports_accuracy(self) -> bool:
+        """Whether voters also count the held-out records that a round's aggregate classifies correctly.
+
+        Two labels are judged by the AUROC, which does not follow from such counts.
+        """
+        return self.votes_on_patients and len(self.data.labels or ()) > 2
+
+    @property
     def has_scores(self) -> bool:
         """Whether voters evaluate proposals at all. Otherwise they check only their files and lengths."""
         return self.votes_on_patients or self.probes is not None

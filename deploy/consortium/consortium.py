@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Self
 
 from collegium.task_folder import BuiltTask
-from contracts.api.rounds import ProbeMetric
+from contracts.api.rounds import VoterMetric
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Standing
 from contracts.task.parent import Parent, read_parent
@@ -53,7 +53,7 @@ class RoundResult:
         is_stagnant: Whether the round counts towards early stopping.
         losses_before_nats: Each honest voter's validation loss of the parent. Deployed nodes publish none.
         losses_after_nats: The same for `model`.
-        probe_metric: A new model's metric on the task's probe records.
+        voter_metric: A new model's metric on probe or held-out records.
     """
 
     number: int
@@ -65,7 +65,7 @@ class RoundResult:
     is_stagnant: bool
     losses_before_nats: Mapping[str, float]
     losses_after_nats: Mapping[str, float]
-    probe_metric: ProbeMetric | None = None
+    voter_metric: VoterMetric | None = None
 
 
 @dataclass(frozen=True)

@@ -18,6 +18,7 @@ from typing import TypeVar
 
 from collegium.common.cli.output import print_status
 from contracts.aggregation.exact_products import single_threaded_blas
+from contracts.api.rounds import VoterMetric
 from contracts.digests import sha256_digest
 from contracts.job import PARENT, Job, JobFiles, JobKind
 from contracts.protocol import settlement
@@ -188,7 +189,7 @@ class InProcessConsortium:
             for node in voters
             if names[node] not in self._misbehaving and spec.has_scores
         }
-        metrics = (each.probe_metric for each in honest.values() if phase is Phase.FINAL)
+        metrics = [each.voter_metric for each in honest.values() if each.voter_metric]
         return RoundResult(
             number=state.number,
             phase=phase,
@@ -201,7 +202,7 @@ class InProcessConsortium:
             ),
             losses_before_nats={name: each.losses_nats[parent.digest] for name, each in honest.items()},
             losses_after_nats={name: each.losses_nats[model_key] for name, each in honest.items()},
-            probe_metric=next(metrics, None),
+            voter_metric=VoterMetric.from_reports(metrics) if metrics and phase is Phase.FINAL else None,
         )
 
     def _train(self, state: "_Round", node: str) -> TrainingResult:
@@ -241,7 +242,7 @@ class InProcessConsortium:
             result = self.backends[state.names[node]].evaluate(job, files, out)
         parent = scoring.Candidate(PARENT, state.parent.digest)
         losses_nats = {each.digest: result.losses_nats[each.name] for each in (parent, *others)}
-        state.results[node] = EvaluationResult(losses_nats, result.probe_metric)
+        state.results[node] = EvaluationResult(losses_nats, result.voter_metric)
         return losses_nats
 
     @contextmanager

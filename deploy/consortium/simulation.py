@@ -420,7 +420,7 @@ def _save_round(run: Run, result: RoundResult) -> None:
             losses_before_nats=dict(result.losses_before_nats),
             losses_after_nats=dict(result.losses_after_nats),
             improvement_micronats=result.improvement_micronats,
-            probe_metric=result.probe_metric,
+            voter_metric=result.voter_metric,
         )
     )
 

@@ -60,7 +60,7 @@ class LocalTierBackend:
             network = Network.read(self._settings_file)
             report = commands.evaluate(network, job, files, out, self._select_round_runner(network))
         losses_nats = {name: math.nan if loss is None else loss for name, loss in report.losses_nats.items()}
-        return EvaluationResult(losses_nats, report.probe_metric)
+        return EvaluationResult(losses_nats, report.voter_metric)
 
     def validate(self, job: Job, files: JobFiles, out: Path, min_sites: int = 1) -> NetworkValidation:
         """Evaluate the job's parent on the hospitals' test patients, if `min_sites` accept the job."""

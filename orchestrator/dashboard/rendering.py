@@ -16,7 +16,7 @@ from contracts.task.tags import get_tags
 from orchestrator.dashboard.assets import asset_url
 from orchestrator.dashboard.translator import Language, Translator, get_translator, negotiate_language
 from orchestrator.reports.federation import Activity
-from orchestrator.reports.learning_curve import build_probe_curve
+from orchestrator.reports.learning_curve import build_metric_curve
 from orchestrator.rounds.rules import explain_failure
 
 
@@ -52,7 +52,7 @@ def _environment(language: Language) -> Environment:
     environment.globals.update(
         get_tags=get_tags,
         explain_failure=explain_failure,
-        build_probe_curve=build_probe_curve,
+        build_metric_curve=build_metric_curve,
         Axis=Axis,
         ACTIVITIES=get_args(Activity),
         count_tolerated_dishonest=count_tolerated_dishonest,

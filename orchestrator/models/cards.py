@@ -17,6 +17,8 @@ LIMITS: dict[CardLimitation, str] = {
     "not_validated": "No network has validated this model on its test patients.",
 }
 
+_SOURCES = {"probes": "on the probe records", "heldout": "on the voters' held-out records"}
+
 
 def render_markdown(card: ModelCardResponse) -> str:
     """Render a model card as a Markdown document."""
@@ -32,7 +34,7 @@ def render_markdown(card: ModelCardResponse) -> str:
         ("task spec", card.spec_digest),
         ("strata", card.strata),
         ("aggregation", card.rule),
-        *([("on the probe records", card.probe_metric)] if card.probe_metric else []),
+        *([(_SOURCES[card.voter_metric.source], card.voter_metric)] if card.voter_metric else []),
     )
     lineage = ((each.round, each.digest, each.proposed, each.accepted) for each in card.lineage)
     contributions = (

@@ -126,8 +126,8 @@ def build_model_card(
             for proposal in each.accepted
         ),
         networks=networks,
-        probe_metric=unit[AggregateRepository].load_probe_metrics(state.task).get(state.round)
-        if spec.probes
+        voter_metric=unit[AggregateRepository].load_voter_metrics(state.task).get(state.round)
+        if spec.probes or spec.reports_accuracy
         else None,
         privacy=None
         if spec.privacy is None

@@ -49,7 +49,7 @@ _BY_CAUSE: Mapping[str, Activity] = {
 
 
 @dataclass(frozen=True)
-class Member:
+class MapEntry:
     """A network or a hospital on the map.
 
     Attributes:
@@ -60,6 +60,7 @@ class Member:
         node: A network's address.
         reason: Why a network has refused.
         hospitals: A network's hospitals; None if the reader may not see them.
+        unnamed_hospitals: The number of its further hospitals, which do not share their status.
     """
 
     name: str
@@ -68,12 +69,13 @@ class Member:
     clock_ahead_s: int = 0
     node: str | None = None
     reason: str | None = None
-    hospitals: Sequence["Member"] | None = None
+    hospitals: Sequence["MapEntry"] | None = None
+    unnamed_hospitals: int = 0
 
 
 def map_connections(
     consortium: ConsortiumView, statuses: Mapping[str, NetworkStatusResponse], own_node: str | None
-) -> list[Member]:
+) -> list[MapEntry]:
     """Return the admitted networks and their hospitals, with their connections only.
 
     Args:
@@ -84,10 +86,11 @@ def map_connections(
     networks = []
     for node in (each.node for each in consortium.nodes.values() if each.admitted):
         status = statuses.get(node)
-        network = Member(consortium.name(node), "connected" if status else "member", node=node)
+        network = MapEntry(consortium.name(node), "connected" if status else "member", node=node)
         network = _find_silence(network, status, consortium.now_unix_s) or network
-        hospitals = _map_hospitals(network, (), status, "connected", consortium.now_unix_s)
-        networks.append(replace(network, hospitals=hospitals if own_node in (None, node) else None))
+        if own_node in (None, node):
+            network = _add_hospitals(network, (), status, "connected", consortium.now_unix_s)
+        networks.append(network)
     return networks
 
 
@@ -98,7 +101,7 @@ def map_task(
     parts: Sequence[TaskPart],
     *,
     votes_on_patients: bool,
-) -> list[Member]:
+) -> list[MapEntry]:
     """Return the networks that were asked to take part in a task, and their hospitals.
 
     Args:
@@ -115,13 +118,12 @@ def map_task(
         own = (each for each in part.waits if each.party != "hospital" and each.cause not in EXPECTED_CAUSES)
         wait, status = waits.get(node) or next(own, None), statuses.get(node)
         activity = _find_network_activity(consortium, task, part, wait)
-        network = Member(consortium.name(node), activity, wait, node=node, reason=part.reason)
+        network = MapEntry(consortium.name(node), activity, wait, node=node, reason=part.reason)
         network = _find_silence(network, status, consortium.now_unix_s) or network
         if part.parts is not None:
             is_shared = activity == "training" or (activity == "voting" and votes_on_patients)
             work = activity if is_shared else "ready"
-            hospitals = _map_hospitals(network, part.parts, status, work, consortium.now_unix_s)
-            network = replace(network, hospitals=hospitals)
+            network = _add_hospitals(network, part.parts, status, work, consortium.now_unix_s)
         networks.append(network)
     return networks
 
@@ -146,7 +148,9 @@ def _find_network_activity(
     return "training" if open_round.phase <= Phase.OPENING else "voting"
 
 
-def _find_silence(network: Member, status: NetworkStatusResponse | None, now_unix_s: int) -> Member | None:
+def _find_silence(
+    network: MapEntry, status: NetworkStatusResponse | None, now_unix_s: int
+) -> MapEntry | None:
     """Return the network as offline if it has stopped reporting."""
     if status is None or not is_silent(status, now_unix_s):
         return None
@@ -154,14 +158,14 @@ def _find_silence(network: Member, status: NetworkStatusResponse | None, now_uni
     return replace(network, activity="offline", wait=wait)
 
 
-def _map_hospitals(
-    network: Member,
+def _add_hospitals(
+    network: MapEntry,
     parts: Sequence[TaskPart],
     status: NetworkStatusResponse | None,
     work: Activity,
     now_unix_s: int,
-) -> list[Member]:
-    """Return a network's hospitals by name. `work` is the activity of those that are ready."""
+) -> MapEntry:
+    """Return a network with its hospitals, by name. `work` is the activity of those that are ready."""
     by_name = {str(each.name): each for each in parts}
     sites = {each.name: each for each in (status.sites if status else ())}
     hospitals = []
@@ -170,12 +174,12 @@ def _map_hospitals(
         wait = _find_hospital_wait(part, site)
         if network.activity == "offline" or (site and site.problem == "server_unreachable"):
             # Its last report may be out of date.
-            hospital = Member(name, "unknown")
+            hospital = MapEntry(name, "unknown")
         else:
-            hospital = Member(name, _find_hospital_activity(network, part, wait, work), wait)
+            hospital = MapEntry(name, _find_hospital_activity(network, part, wait, work), wait)
         ahead_s = (part.since_unix_s or 0) - now_unix_s if part else 0
         hospitals.append(replace(hospital, clock_ahead_s=ahead_s if ahead_s > MAX_CLOCK_SKEW_S else 0))
-    return hospitals
+    return replace(network, hospitals=hospitals, unnamed_hospitals=status.unnamed_sites if status else 0)
 
 
 def _find_hospital_wait(part: TaskPart | None, site: SiteResponse | None) -> Wait | None:
@@ -185,7 +189,7 @@ def _find_hospital_wait(part: TaskPart | None, site: SiteResponse | None) -> Wai
 
 
 def _find_hospital_activity(
-    network: Member, part: TaskPart | None, wait: Wait | None, work: Activity
+    network: MapEntry, part: TaskPart | None, wait: Wait | None, work: Activity
 ) -> Activity:
     if part and part.state == "refused":
         return "refused"

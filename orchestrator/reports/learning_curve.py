@@ -5,7 +5,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
-from contracts.api.rounds import ProbeMetric
+from contracts.api.rounds import VoterMetric
 from contracts.protocol.improvement import RoundImprovement
 from orchestrator.chain.projection.state import TaskState
 from orchestrator.database import UnitOfWork
@@ -32,39 +32,42 @@ class LearningCurve:
 
     Attributes:
         metric: Its name, such as `auroc`.
-        source: With `probes`, the points have 95% confidence intervals. With `votes`, they have the range of
-            the voters' results in that round.
+        source: With `probes` and `heldout`, the points have 95% confidence intervals. With `votes`, they have
+            the range of the voters' results in that round.
         points: At least one, in order.
     """
 
     metric: str
-    source: Literal["probes", "votes"]
+    source: Literal["probes", "heldout", "votes"]
     points: Sequence[CurvePoint]
 
 
 def load_learning_curve(unit: UnitOfWork, task: TaskState) -> LearningCurve | None:
     """Return the curve of a task whose voters score proposals, or None before its first played round.
 
-    It shows the task's metric on the probe records, if voters report one. Otherwise they publish only by how
-    much each round lowers their loss, which adds up to a reduction in perplexity: 1 - exp(-sum of medians).
+    It shows the task's own metric, if voters report one. Otherwise they publish only by how much
+    each round lowers their loss, which adds up to a reduction in perplexity: 1 - exp(-sum of medians).
     Voided and forged rounds are left out.
     """
     aggregates = unit[AggregateRepository]
     forged_round = aggregates.forged_rounds.get(task.task, math.inf)
     if not (played := [each for each in task.improvements if each.round < forged_round]):
         return None
-    reported = aggregates.load_probe_metrics(task.task)
+    reported = aggregates.load_voter_metrics(task.task)
     if metrics := {each.round: reported[each.round] for each in played if each.round in reported}:
-        return build_probe_curve(metrics)
+        return build_metric_curve(metrics)
     return LearningCurve("perplexity_reduction", "votes", list(_accumulate(played)))
 
 
-def build_probe_curve(metrics: Mapping[int, ProbeMetric]) -> LearningCurve:
+def build_metric_curve(metrics: Mapping[int, VoterMetric]) -> LearningCurve:
     """Return the curve of the metric that the latest round has. A loss becomes a perplexity."""
-    name = metrics[max(metrics)].name
+    latest = metrics[max(metrics)]
+    name = latest.name
     is_loss = name == "loss_nats"
 
     def convert(value: float) -> float:
+        if name in ("accuracy", "auroc"):
+            return max(0, min(value, 1))
         return math.exp(min(value, _MAX_NATS)) if is_loss else max(-_MAX_METRIC, min(value, _MAX_METRIC))
 
     points = [
@@ -72,7 +75,7 @@ def build_probe_curve(metrics: Mapping[int, ProbeMetric]) -> LearningCurve:
         for number, each in sorted(metrics.items())
         if each.name == name
     ]
-    return LearningCurve("perplexity" if is_loss else name, "probes", points)
+    return LearningCurve("perplexity" if is_loss else name, latest.source, points)
 
 
 def _accumulate(played: Sequence[RoundImprovement]) -> Iterator[CurvePoint]:

@@ -11,7 +11,7 @@ from sqlalchemy import select
 
 from contracts.api.lifecycle import DetailedWait
 from contracts.api.lineage import hash_aggregate_inputs
-from contracts.api.rounds import ProbeMetric
+from contracts.api.rounds import VoterMetric
 from orchestrator.chain.projection.document_kinds import Label
 from orchestrator.chain.projection.documents import DocumentStore
 from orchestrator.chain.projection.lookups import require_task
@@ -57,16 +57,16 @@ class AggregateRepository(Repository):
         """Return whether a coordinator has reported an aggregate with this digest."""
         return self._session.scalar(select(AggregateRecord.key).filter_by(digest=digest).limit(1)) is not None
 
-    def load_probe_metrics(self, task: int) -> dict[int, ProbeMetric]:
+    def load_voter_metrics(self, task: int) -> dict[int, VoterMetric]:
         """Return, by round, the metric that voters reported for each of a task's final models."""
         query = (
-            select(AggregateRecord.key, AggregateRecord.probe_metric)
+            select(AggregateRecord.key, AggregateRecord.voter_metric)
             .join(LABELS, (LABELS.c.key == AggregateRecord.key) & (LABELS.c.value == AggregateRecord.digest))
-            .where(LABELS.c.label == Label.MODEL, AggregateRecord.probe_metric.is_not(None))
+            .where(LABELS.c.label == Label.MODEL, AggregateRecord.voter_metric.is_not(None))
             .where(AggregateRecord.key.between(build_key(task, 0), build_key(task + 1)))
         )
         return {
-            int(key.rpartition("/")[2]): ProbeMetric.model_validate(metric)
+            int(key.rpartition("/")[2]): VoterMetric.model_validate(metric)
             for key, metric in self._session.execute(query)
         }
 

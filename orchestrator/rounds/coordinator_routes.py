@@ -8,7 +8,7 @@ from pydantic import Field, field_validator
 from sqlalchemy import delete
 
 from contracts.api.lifecycle import ABSENCE_CAUSES, DetailedWait, WaitList, WorkingPhase, parse_absence_cause
-from contracts.api.rounds import AggregateChecksResponse, ProbeMetric
+from contracts.api.rounds import AggregateChecksResponse, VoterMetric
 from contracts.digests import Digest
 from contracts.protocol.phase import Phase
 from orchestrator.chain.projection.lookups import require_drawn, require_round, require_task
@@ -84,7 +84,7 @@ class AggregateReport(Body):
 
     inputs_digest: Digest
     digest: Digest
-    probe_metric: ProbeMetric | None = None
+    voter_metric: VoterMetric | None = None
 
 
 @router.get("/aggregate-checks")
@@ -112,5 +112,5 @@ def report_aggregate(
         known = unit.get(AggregateRecord, key)
         if known is None or (known.inputs_digest, known.digest) != (request.inputs_digest, request.digest):
             known = unit.merge(AggregateRecord(key, request.inputs_digest, request.digest))
-        if request.probe_metric:
-            known.probe_metric = request.probe_metric.model_dump()
+        if request.voter_metric:
+            known.voter_metric = request.voter_metric.model_dump()

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from contracts.api.ledger import FaultResponse
-from contracts.api.rounds import ProbeMetric, ProposalResponse, RoundResponse, VoteResponse
+from contracts.api.rounds import ProposalResponse, RoundResponse, VoteResponse, VoterMetric
 from contracts.protocol.settlement import Fault
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.projection.lookups import chain_time_unix_s
@@ -17,7 +17,7 @@ from orchestrator.rounds.aggregates import AggregateRepository
 def build_round_responses(
     unit: UnitOfWork, states: Sequence[RoundState], clock: WallClock
 ) -> tuple[RoundResponse, ...]:
-    """Build the responses for several rounds, including the hub's gas usage and the probe metrics.
+    """Build the responses for several rounds, including the hub's gas usage and the voters' metrics.
 
     Args:
         unit: Database transaction.
@@ -28,7 +28,7 @@ def build_round_responses(
         return ()
     now_unix_s = chain_time_unix_s(unit, clock)
     gas = unit[OutboxRepository].gas_by_round(states[0].task, states[0].round, states[-1].round)
-    metrics = unit[AggregateRepository].load_probe_metrics(states[0].task)
+    metrics = unit[AggregateRepository].load_voter_metrics(states[0].task)
     return tuple(
         build_round_response(unit, state, gas.get(state.round, {}), now_unix_s, metrics.get(state.round))
         for state in states
@@ -47,7 +47,7 @@ def build_round_response(
     state: RoundState,
     gas: dict[str, int],
     now_unix_s: int,
-    probe_metric: ProbeMetric | None = None,
+    voter_metric: VoterMetric | None = None,
 ) -> RoundResponse:
     """Build the response for one round.
 
@@ -56,7 +56,7 @@ def build_round_response(
         state: The round's projected state.
         gas: Gas that the hub spent on the round, by transaction kind.
         now_unix_s: Current chain time, for the duration of the open phase.
-        probe_metric: The metric of its model on the task's probe records.
+        voter_metric: The metric of its model according to its voters.
     """
     return RoundResponse.from_source(
         state,
@@ -71,7 +71,7 @@ def build_round_response(
         faults=[
             build_fault_response(unit, result) for result in state.results if result.fault is not Fault.NONE
         ],
-        probe_metric=probe_metric,
+        voter_metric=voter_metric,
         gas=gas,
         seconds=state.phase_seconds(now_unix_s),
     )

@@ -35,7 +35,7 @@ class AggregateRecord(DataclassTable):
     digest: Mapped[str] = mapped_column(DigestText)
     is_announced: Mapped[bool] = mapped_column(default=False)
     """Whether an event has reported that the chain's model differs."""
-    probe_metric: Mapped[dict[str, Any] | None] = mapped_column(JSON(none_as_null=True), default=None)
+    voter_metric: Mapped[dict[str, Any] | None] = mapped_column(JSON(none_as_null=True), default=None)
 
 
 MAX_CHARACTERS = 500

@@ -146,7 +146,7 @@ def _lacks_hospitals(report: NetworkTask) -> bool:
     may_be_retrying = any(each.obstacle == "failed" for each in report.hospitals.values())
     cause = find_reported_cause(report)
     if cause == "too_few_hospitals":
-        return not may_be_retrying
+        return not (may_be_retrying or report.has_unnamed_hospitals)
     return cause in ("server_unreachable", "hospitals_refused")
 
 

@@ -245,7 +245,7 @@ def find_reported_cause(report: NetworkTask) -> WaitCause | None:
     """Return why a network cannot work on a task, according to its report."""
     can_work = any(each.decision == "ready" and not each.obstacle for each in report.hospitals.values())
     return _find_own_cause(report.waits) or (
-        None if can_work or not report.hospitals else "too_few_hospitals"
+        None if can_work or report.has_unnamed_hospitals or not report.hospitals else "too_few_hospitals"
     )
 
 

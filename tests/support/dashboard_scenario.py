@@ -177,16 +177,18 @@ class Scenario(MemoryConsortium):
             self.request()
             self.play_until(phase, scores)
 
-    def report_probe_metric(self, number: int, value: float, name: str = "auroc") -> None:
-        """Store a final round's metric on the probe records, with an interval of ±0.05."""
-        metric = {"name": name, "value": value, "low": value - 0.05, "high": value + 0.05}
+    def report_voter_metric(
+        self, number: int, value: float, name: str = "auroc", source: str = "probes"
+    ) -> None:
+        """Store a final round's metric, with an interval of ±0.05."""
+        metric = {"name": name, "source": source, "value": value, "low": value - 0.05, "high": value + 0.05}
         with self.database.write() as unit:
             state = require_round(unit, TASK, number)
             inputs, model = (
                 hash_aggregate_inputs(state.parent_digest, state.accepted),
                 str(state.aggregate_digest),
             )
-            unit.merge(AggregateRecord(build_state_key(state), inputs, model, probe_metric=metric))
+            unit.merge(AggregateRecord(build_state_key(state), inputs, model, voter_metric=metric))
 
     def validate(self, number: int, **metrics: float) -> None:
         """Have one network report these metrics of a round's model."""

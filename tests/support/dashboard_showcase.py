@@ -118,8 +118,10 @@ def report_status(
     days_left: int = 200,
     jobs: tuple[JobProgress, ...] = (),
     tasks: tuple[NetworkTask, ...] = (),
+    *,
+    is_named: bool = True,
 ) -> None:
-    """Report the status of a network's two hospitals; `problem` applies to the second."""
+    """Report the status of a network's two hospitals; `problem` and `is_named` apply to the second."""
     name = NAMES.get(node, "Some").split()[0]
     sites = [
         {"name": f"{name} General", "shares_summary": True, "version": SITE_MESSAGES.label(__version__)},
@@ -134,6 +136,7 @@ def report_status(
         }
         | {"jobs": jobs, "tasks": tasks}
     )
+    status = status if is_named else status.restrict_to([f"{name} General"])
     with audit_as(audit_context(operator_principal(node), "report_sites", node=node)):
         services[StatusService].report(operator_principal(node), node, status)
 

@@ -7,7 +7,7 @@ from collegium.common.hub_errors import HubError
 from collegium.common.system.clock import Clock
 from collegium.common.system.retry import Backoff
 from contracts.api.lineage import hash_aggregate_inputs
-from contracts.api.rounds import ProbeMetric, ProposalResponse, RoundResponse
+from contracts.api.rounds import ProposalResponse, RoundResponse, VoterMetric
 from contracts.digests import ZERO_DIGEST
 from contracts.errors import InvalidAdapterError, ProtocolError
 from contracts.protocol.phase import Phase
@@ -39,7 +39,7 @@ class AggregatePublisher:
         self._aggregated_proposals: list[ProposalResponse] = []
         """The proposals in the current aggregate; a chain reorganisation may change them."""
         self._unstored: list[str] = []
-        self._metrics: dict[str, ProbeMetric] = {}
+        self._metrics: dict[str, VoterMetric] = {}
         self._computed: dict[str, str] = {}
         """Aggregates by the hash of their inputs, so that a retry does not compute them again."""
 
@@ -89,16 +89,14 @@ class AggregatePublisher:
             )
         return True
 
-    def report_metric(self, view: RoundResponse, node: str, metric: ProbeMetric) -> None:
+    def report_metric(self, view: RoundResponse, node: str, metric: VoterMetric) -> None:
         """Note a voter's metric of the aggregate, and give the hub the lower median. Errors are logged."""
         self._metrics[node] = metric
-        ordered = sorted(self._metrics.values(), key=lambda each: each.value)
+        median = VoterMetric.from_reports(self._metrics.values())
         inputs = hash_aggregate_inputs(view.parent_digest, _accepted(view))
         if digest := self._computed.get(inputs):
             try:
-                self._hub.report_aggregate(
-                    view.task, view.round, inputs, digest, ordered[(len(ordered) - 1) // 2]
-                )
+                self._hub.report_aggregate(view.task, view.round, inputs, digest, median)
             except HubError as error:
                 log.warning("cannot report the aggregate's metric: %s", error)
 

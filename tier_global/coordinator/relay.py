@@ -157,9 +157,9 @@ class Relay:
         node, stage, reply = entry.node, entry.stage, entry.reply
         try:
             self._check(entry, view)
-            if isinstance(reply, AttestReply) and reply.probe_metric:
+            if isinstance(reply, AttestReply) and reply.voter_metric:
                 # First, because the attestation may close the round, and so end the coordinator.
-                self.aggregates.report_metric(view, node, reply.probe_metric)
+                self.aggregates.report_metric(view, node, reply.voter_metric)
             message, signature = get_round_message(reply)
             self.hub.submit(message, signature, reply.opening if isinstance(reply, TrainReply) else None)
         except (ProtocolError, HubRejectedError) as refusal:

@@ -2,7 +2,7 @@
 
 import logging
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import closing
 from functools import cache, partial
 from pathlib import Path
@@ -26,7 +26,13 @@ from tier_global.daemon.retries import EXPECTED_ERRORS, JobSlots, Threads, descr
 from tier_global.daemon.sandboxed_calls import NetworkQuery, call_in_sandbox
 from tier_global.daemon.task_starter import TaskStarter
 from tier_global.daemon.task_tracker import TaskTracker
-from tier_global.daemon.validation import MAX_JOB_S, TaskEndScheduler, deliver_model, report_validation
+from tier_global.daemon.validation import (
+    MAX_JOB_S,
+    TaskEndScheduler,
+    deliver_model,
+    download_spec,
+    report_validation,
+)
 from tier_global.node.config import NodeConfig
 from tier_global.node.decisions import Decisions
 from tier_global.node.factory import connect_chain
@@ -81,17 +87,17 @@ class StatusReporter:
         self._refresh_at_s = self._summaries_at_s = self._retry_at_s = -math.inf
         self._failures = 0
 
-    def run_once(self, tasks: tuple[NetworkTask, ...] = ()) -> None:
+    def run_once(self, named: Collection[str], tasks: tuple[NetworkTask, ...] = ()) -> None:
         """Send the hub the sites' status, `tasks` and the shared egress summaries, if changed or due.
 
-        Signs in when necessary. Expected errors are logged, not raised; later calls retry with exponential
-        backoff.
+        Sites that are not `named` are only counted. Signs in when necessary. Expected errors are logged, not
+        raised; later calls retry with exponential backoff.
         """
         now_s = self._clock.monotonic_s()
         if now_s < self._retry_at_s:
             return
         try:
-            self._report(now_s, tasks)
+            self._report(now_s, named, tasks)
             self._failures = 0
         except EXPECTED_ERRORS as error:
             log.warning("could not report the node's status: %s", describe_error(error))
@@ -100,7 +106,7 @@ class StatusReporter:
             self._failures += 1
             self._retry_at_s = now_s + backoff_delay_s(self._failures, POLL_INTERVAL_S, _MAX_BACKOFF_S)
 
-    def _report(self, now_s: float, tasks: tuple[NetworkTask, ...]) -> None:
+    def _report(self, now_s: float, named: Collection[str], tasks: tuple[NetworkTask, ...]) -> None:
         observed = self._query_status()
         if now_s >= self._refresh_at_s:
             self._reported, self._refresh_at_s = None, now_s + MAX_REFRESH_INTERVAL_S
@@ -110,6 +116,7 @@ class StatusReporter:
         heartbeats = {
             site.name: load_heartbeat(self._state_folder / HEARTBEAT_FOLDER, site.name)
             for site in observed.sites
+            if site.name in named
         }
         status = merge_heartbeats(observed, heartbeats, self._clock.now_unix_s())
         status = status.model_copy(
@@ -118,7 +125,7 @@ class StatusReporter:
                 "tasks": tasks,
                 "version": NODE_MESSAGES.label(collegium.__version__),
             }
-        )
+        ).restrict_to(named)
         if status != self._reported:
             hub.report_sites(self._node, status)
             self._reported = status
@@ -205,7 +212,7 @@ def report_forever(config: NodeConfig) -> NoReturn:
 def _end_task(config: NodeConfig, step: str, task: int, token: str, backend: InnerBackend) -> None:
     if step == "deliver":
         deliver_model(config, backend, task, token)
-    else:
+    elif download_spec(config, task, token).can_validate:
         # If the token expires meanwhile, the next attempt sends the stored report.
         report_validation(config, backend, task, lambda: token)
 
@@ -243,9 +250,10 @@ def _track_and_report(
             if has_changed or clock.monotonic_s() >= track_at_s:
                 tracker.run_once(has_changed=has_changed)
                 tasks = tuple(each.to_report() for each in tracker.tasks)
-                if config.reports_status and (tasks != reported or clock.monotonic_s() >= report_at_s):
-                    reported, report_at_s = tasks, clock.monotonic_s() + POLL_INTERVAL_S
-                    reporter.run_once(tasks)
+                report = tracker.named_sites, tasks
+                if config.reports_status and (report != reported or clock.monotonic_s() >= report_at_s):
+                    reported, report_at_s = report, clock.monotonic_s() + POLL_INTERVAL_S
+                    reporter.run_once(*report)
                 track_at_s = clock.monotonic_s() + _HOSPITALS_INTERVAL_S
             # This also limits the work that a flood of events can cause.
             clock.sleep(_WAKE_INTERVAL_S)

@@ -33,6 +33,7 @@ from tier_global.node.lifecycle import (
     describe_task,
     merge_reports,
     merge_waits,
+    select_named_sites,
 )
 from tier_global.rounds.chain_view import JsonRpcChainView
 
@@ -64,6 +65,7 @@ class TaskTracker:
 
     Attributes:
         tasks: The result of the latest `run_once`, open tasks first.
+        named_sites: The hospitals that share their status with the hub.
         failed: The keys of the due tasks for which the node's last attempt failed.
     """
 
@@ -77,8 +79,9 @@ class TaskTracker:
     ) -> None:
         self._config, self._connect, self._login = config, connect, login
         self._offer, self._clock, self._decisions = offer, clock, Decisions(config.file)
-        stored = TaskList.read(config.state_folder).tasks
-        self.tasks = [each.model_copy(update={"is_due": False}) for each in stored]
+        stored = TaskList.read(config.state_folder)
+        self.tasks = [each.model_copy(update={"is_due": False}) for each in stored.tasks]
+        self.named_sites = stored.named_sites
         self.failed: set[int | str] = set()
         self._views: dict[int, TaskView] = {}
         self._said: dict[int, OperatorDecision | None] = {}
@@ -140,7 +143,8 @@ class TaskTracker:
             self._follow_hospitals(tasks)
         self.tasks = [self._add_waits(each) for each in tasks]
         with self._reaching("network", "store the list of tasks", "failed"):
-            TaskList(tasks=self.tasks, updated_unix_s=self._now_unix_s).write(self._config.state_folder)
+            stored = TaskList(tasks=self.tasks, named_sites=self.named_sites, updated_unix_s=self._now_unix_s)
+            stored.write(self._config.state_folder)
 
     @property
     def _now_unix_s(self) -> int:
@@ -317,6 +321,7 @@ class TaskTracker:
         offers = [each.offer.model_copy(update={"waits": sent.get(each.key, ())}) for each in tasks]
         if (network := self._offer(offers, b"")).reports is None:
             self._outages.append((None, self._build_wait("network", "server_unreachable")))
+        self.named_sites = select_named_sites(network, self.named_sites)
         tasks[:] = map(partial(self._assess, network), tasks)
         wanted = {digest for each in offers for digest in each.files}
         for digest in wanted.intersection(network.reports.missing_files if network.reports else ()):

@@ -19,7 +19,7 @@ from typing import Literal, Self, TypeVar
 
 from pydantic import BaseModel, ConfigDict
 
-from contracts.api.rounds import ProbeMetric
+from contracts.api.rounds import VoterMetric
 from contracts.digests import Digest
 from contracts.protocol.messages import Attestation, Commit, Opening, Reveal
 from tier_global.rounds.stages import Stage
@@ -85,6 +85,8 @@ class StoredVote(_Stored):
     reveal: Reveal
     losses_nats: Mapping[Digest, float]
     seconds: Mapping[str, float]
+    voter_metric: VoterMetric | None = None
+    """The metric of the aggregate of all usable proposals, if the vote has evaluated that."""
 
 
 class StoredAttestation(_Stored):
@@ -92,7 +94,7 @@ class StoredAttestation(_Stored):
 
     attestation: Attestation
     seconds: Mapping[str, float]
-    probe_metric: ProbeMetric | None = None
+    voter_metric: VoterMetric | None = None
 
 
 class ReplySummary(BaseModel):
@@ -203,13 +205,19 @@ class NodeDatabase:
 
         The keys are ``Candidate.digest``. The result is empty if no vote is stored.
         """
+        votes = self._list_votes(task, round_number)
+        return {digest: loss for each in votes for digest, loss in each.losses_nats.items()}
+
+    def find_voter_metric(self, task: int, round_number: int, aggregate_key: str) -> VoterMetric | None:
+        """Return an aggregate's metric, if a vote has evaluated it. The key is its ``Candidate.digest``."""
+        votes = self._list_votes(task, round_number)
+        return next((each.voter_metric for each in votes if aggregate_key in each.losses_nats), None)
+
+    def _list_votes(self, task: int, round_number: int) -> list[StoredVote]:
         rows = self._connection.execute(
             "SELECT body FROM replies WHERE task = ? AND round = ? AND kind = 'vote'", (task, round_number)
         )
-        losses_nats: dict[str, float] = {}
-        for (body,) in rows:
-            losses_nats.update(StoredVote.model_validate_json(body).losses_nats)
-        return losses_nats
+        return [StoredVote.model_validate_json(body) for (body,) in rows]
 
     def store_aggregate(self, task: int, round_number: int, inputs_digest: str, digest: str) -> None:
         """Store the digest of an aggregate that the node computed from a parent that it had verified.

@@ -20,7 +20,7 @@ from collegium.common.system.files import atomic_write
 from collegium.common.system.isolation import Fork
 from contracts.adapter.manifest import Buffer
 from contracts.api.lifecycle import NetworkReports, Offer
-from contracts.api.rounds import ProbeMetric
+from contracts.api.rounds import VoterMetric
 from contracts.api.statistics import DatasetStatistics
 from contracts.api.status import NetworkStatus
 from contracts.buffers import map_file
@@ -64,8 +64,8 @@ class EvaluationResult:
 
     losses_nats: Mapping[str, float]
     """Mean loss per target token for "parent" and each candidate; NaN if there is none."""
-    probe_metric: ProbeMetric | None = None
-    """On probe records, the metric of the candidate that is an aggregate, if there is one."""
+    voter_metric: VoterMetric | None = None
+    """The metric of the candidate that is an aggregate, if there is one and the task reports a metric."""
 
 
 @runtime_checkable

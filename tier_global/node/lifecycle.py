@@ -116,6 +116,8 @@ class TaskList(BaseModel):
     """The tasks that a running node tracks, open ones first, as of `updated_unix_s`. It permits nothing."""
 
     tasks: list[TrackedTask] = []
+    named_sites: frozenset[str] = frozenset()
+    """The hospitals that last said that they share their status with the hub."""
     updated_unix_s: int | None = None
 
     @classmethod
@@ -173,6 +175,9 @@ def merge_reports(
             is_same = (own.decision, own.obstacle) == (last.decision, last.obstacle)
             since_unix_s = min(last.since_unix_s, now_unix_s) if is_same else now_unix_s
             own = own.model_copy(update={"since_unix_s": since_unix_s})
+        if name not in network.training_sites and task.offer.task is not None and own.decision == "ready":
+            # The network asks it only to validate, whatever else it has approved.
+            own = own.model_copy(update={"decision": "approved", "obstacle": "statistics_only"})
         if task.offer.is_over:
             own = own.model_copy(update={"obstacle": None})
         elif reports and name not in reports.connected and own.decision != "refused":
@@ -180,6 +185,12 @@ def merge_reports(
             own = Participation(decision=own.decision, obstacle="not_connected", since_unix_s=since_unix_s)
         merged[name] = own
     return merged
+
+
+def select_named_sites(network: NetworkReports, earlier: Collection[str]) -> frozenset[str]:
+    """Return the hospitals that the hub may know. One that does not report keeps its earlier decision."""
+    said = network.reports.shares_status if network.reports else {}
+    return frozenset(name for name in network.sites if said.get(name, name in earlier))
 
 
 def assess_network(

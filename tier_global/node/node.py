@@ -351,10 +351,12 @@ class Node:
             load_proposal_entry(files, work.spec, work.parent, proposal.node, proposal.adapter_digest)
             for proposal in work.view.proposals
         ]
-        started_unix_s = self.clock.now_unix_s()
+        started_unix_s, result = self.clock.now_unix_s(), EvaluationResult({})
 
         def evaluate(candidates: Sequence[Candidate]) -> Mapping[str, float]:
-            return self._evaluate(work, candidates).losses_nats
+            nonlocal result
+            result = self._evaluate(work, candidates)
+            return result.losses_nats
 
         scored = score_proposals(files, work.spec, work.parent, entries, self._address, evaluate)
         reveal = Reveal(
@@ -370,6 +372,7 @@ class Node:
             reveal=reveal,
             losses_nats=scored.losses_nats,
             seconds={"evaluate": self.clock.now_unix_s() - started_unix_s},
+            voter_metric=result.voter_metric,
         )
 
     def _evaluate(self, work: _StageContext, candidates: Sequence[Candidate]) -> EvaluationResult:
@@ -384,7 +387,7 @@ class Node:
             result = self.inner.evaluate(job, files, scratch / "out")
         parent = Candidate(PARENT, work.parent.digest)
         losses_nats = {each.digest: result.losses_nats[each.name] for each in (parent, *others)}
-        return EvaluationResult(losses_nats, result.probe_metric)
+        return EvaluationResult(losses_nats, result.voter_metric)
 
     def _reveal(self, request: RevealRequest) -> RevealReply:
         view = self._checks.await_phase(request, Stage.REVEAL)
@@ -410,7 +413,7 @@ class Node:
             round=request.round,
             attestation=stored.attestation,
             signature=self.signer.sign(stored.attestation),
-            probe_metric=stored.probe_metric,
+            voter_metric=stored.voter_metric,
             seconds=stored.seconds,
         )
 
@@ -419,8 +422,11 @@ class Node:
         accepted = [proposal for proposal in work.view.proposals if proposal.accepted]
         # Keep the file: it is the next round's parent.
         digest = self._lineage(request).aggregate(work.folder.files, work.spec, request.round, work.view)
-        result = EvaluationResult(self.database.losses_nats(request.task, request.round))
         candidate = describe_next_parent(work.folder.files, work.spec, parent_digest, accepted)
+        result = EvaluationResult(
+            self.database.losses_nats(request.task, request.round),
+            self.database.find_voter_metric(request.task, request.round, candidate.digest),
+        )
         if work.spec.has_scores and not {parent_digest, candidate.digest} <= result.losses_nats.keys():
             result = self._evaluate(work, [candidate])
         tolerance = self.chain.task(request.task).terms.tolerance_micronats
@@ -436,7 +442,7 @@ class Node:
             score_micronats=score,
         )
         seconds = {"attest": self.clock.now_unix_s() - started_unix_s}
-        return StoredAttestation(attestation=attestation, seconds=seconds, probe_metric=result.probe_metric)
+        return StoredAttestation(attestation=attestation, seconds=seconds, voter_metric=result.voter_metric)
 
 
 @contextmanager

@@ -10,7 +10,7 @@ from typing import Annotated, Literal
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field, StringConstraints
 
 import collegium
-from contracts.api.rounds import ProbeMetric
+from contracts.api.rounds import VoterMetric
 from contracts.digests import Digest
 from contracts.errors import InvalidMessageError
 from contracts.protocol.messages import (
@@ -134,7 +134,7 @@ class AttestReply(_Exchange):
     attestation: Attestation
     signature: Signature
     seconds: Seconds
-    probe_metric: ProbeMetric | None = None
+    voter_metric: VoterMetric | None = None
 
 
 class RefusalReply(_Exchange):

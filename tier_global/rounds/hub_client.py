@@ -17,7 +17,7 @@ from collegium.common.hub_errors import HubError, HubRejectedError
 from contracts.api.enrolment import EnrolmentResponse
 from contracts.api.lifecycle import DetailedWait
 from contracts.api.nodes import SignatureCheckResponse
-from contracts.api.rounds import AggregateChecksResponse, GrantResponse, ProbeMetric, RoundResponse
+from contracts.api.rounds import AggregateChecksResponse, GrantResponse, RoundResponse, VoterMetric
 from contracts.protocol.messages import (
     Approval,
     Enrolment,
@@ -179,7 +179,7 @@ class HttpHub(HttpStore):
         self._api.send("PUT", path, json={"items": [note.model_dump(mode="json") for note in notes]})
 
     def report_aggregate(
-        self, task: int, round_number: int, inputs_digest: str, digest: str, metric: ProbeMetric | None = None
+        self, task: int, round_number: int, inputs_digest: str, digest: str, metric: VoterMetric | None = None
     ) -> None:
         """Report the aggregate that the coordinator computed, for the hub to compare with the chain's.
 
@@ -190,7 +190,7 @@ class HttpHub(HttpStore):
             digest: The aggregate's digest; zero if the proposals have no valid aggregate.
             metric: Its metric on the task's probe records, once voters have reported that.
         """
-        body = {"inputs_digest": inputs_digest, "digest": digest, "probe_metric": metric and dict(metric)}
+        body = {"inputs_digest": inputs_digest, "digest": digest, "voter_metric": metric and dict(metric)}
         self._api.send("PUT", f"/v1/tasks/{task}/rounds/{round_number}/aggregate", json=body)
 
     def aggregate_checks(self, task: int) -> AggregateChecksResponse:

@@ -91,21 +91,23 @@ def apply_update_sum(
 def iter_vote_terms(sums: Mapping[str, StratumSums]) -> Iterator[Float64Array]:
     """Yield a site's loss sums and counts, in the order of the adapters' names."""
     for _, each in sorted(sums.items()):
-        yield np.array([*each.loss_sums, each.pooled_loss_sum, *each.record_counts, each.pooled_records])
+        totals = [*each.loss_sums, each.pooled_loss_sum, each.correct_records]
+        yield np.array([*totals, *each.record_counts, each.pooled_records, each.classified_records])
 
 
 def read_vote_sums(spec: TaskSpec, names: Iterable[str], total: UnmaskedSum) -> dict[str, StratumSums]:
     """Return the network's loss sums for each named adapter, from a sum of `iter_vote_terms`."""
     sums = {}
     for name in sorted(names):
-        losses, records = total.read(_count_vote_values(spec), VOTE_RESOLUTION).reshape(2, -1)
+        totals, records = total.read(_count_vote_values(spec), VOTE_RESOLUTION).reshape(2, -1)
         counts = records.clip(min=0)
-        sums[name] = StratumSums(losses[:-1], counts[:-1], float(losses[-1]), float(counts[-1]))
+        (pooled_loss, correct), (pooled, classified) = totals[-2:].tolist(), counts[-2:].tolist()
+        sums[name] = StratumSums(totals[:-2], counts[:-2], pooled_loss, pooled, classified, correct)
     return sums
 
 
 def _count_vote_values(spec: TaskSpec) -> int:
-    return 2 * (len(get_strata(spec.data)) + 1)
+    return 2 * (len(get_strata(spec.data)) + 2)
 
 
 def _get_unit(spec: TaskSpec) -> float:

@@ -3,6 +3,8 @@
 from collections.abc import Sequence
 
 from contracts.aggregation.weights import MIN_SITE_CAP, cap_weights
+from contracts.api.rounds import VoterMetric
+from contracts.validation.estimates import wilson
 from tier_local.learning.training.scoring import StratumSums
 
 
@@ -24,5 +26,19 @@ def restore_record_count(total: StratumSums, records: Sequence[int]) -> StratumS
 def sum_votes(sums: Sequence[StratumSums]) -> StratumSums:
     """Add up the sites' loss sums for one adapter, each with its capped weight."""
     records = [each.records for each in sums]
-    capped = [each.scale(factor) for each, factor in zip(sums, compute_vote_scales(records), strict=True)]
+    capped = [
+        each.clip_accuracy().scale(factor)
+        for each, factor in zip(sums, compute_vote_scales(records), strict=True)
+    ]
     return restore_record_count(StratumSums.total(capped), records)
+
+
+def compute_accuracy(total: StratumSums) -> VoterMetric | None:
+    """Return the accuracy in a result of `sum_votes`, with Wilson's interval; None if nobody measured it."""
+    if (records := total.classified_records) < 1:
+        return None
+    # Further digits would only serve as a fingerprint.
+    value, low, high = (
+        round(each, 3) for each in (total.correct_records / records, *wilson(total.correct_records, records))
+    )
+    return VoterMetric(name="accuracy", source="heldout", value=value, low=low, high=high)

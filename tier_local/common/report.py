@@ -10,7 +10,7 @@ from typing import Annotated, Literal
 from pydantic import BaseModel, ConfigDict, Field
 
 from collegium.common.system.files import atomic_write
-from contracts.api.rounds import ProbeMetric
+from contracts.api.rounds import VoterMetric
 from contracts.digests import Digest
 from contracts.task.base_model import Precision
 from contracts.task.recipe import Recipe
@@ -97,8 +97,8 @@ class EvaluateReport(RoundReport):
     """The loss of `parent` and of every candidate."""
     strata: int
     """Number of strata with sums of their own and enough records. A classification task has none."""
-    probe_metric: ProbeMetric | None = None
-    """On probe records, the metric of the candidate that is an aggregate."""
+    voter_metric: VoterMetric | None = None
+    """The metric of the candidate that is an aggregate, on probe or held-out records."""
 
 
 class JobStage(StrEnum):

@@ -73,10 +73,16 @@ class TaskSummary:
             "scores for proposed models (which also go on a blockchain)": votes,
             "counts of records": "statistics" in self.uses
             and (privacy is None or privacy.max_statistics > 0),
-            "measurements of the model's accuracy": "validate" in self.uses and spec.can_validate,
+            "measurements of the model's accuracy": ("validate" in self.uses and spec.can_validate)
+            or (votes and spec.reports_accuracy),
         }
+        status = "your name and your state in the task, such as ready or paused"
+        if self.policy.share_status:
+            status = f"the hub's admins and auditors see {status}, unless your policy turns share_status off"
+        else:
+            status = f"only your network sees {status}"
         if not (results := [name for name, is_sent in candidates.items() if is_sent]):
-            return "Nothing that is computed from your records leaves the hospital."
+            return f"Nothing that is computed from your records leaves the hospital; {status}."
         server = "your network's server"
         if "train" in self.uses and spec.training.workflow != "fedavg":
             server += " and its other hospitals"
@@ -87,7 +93,7 @@ class TaskSummary:
         listed = " and ".join(filter(None, (", ".join(results[:-1]), results[-1])))
         return (
             f"Your records stay here, but results computed from them {noise} go to {server}, and from there "
-            f"to {later}: {listed}."
+            f"to {later}: {listed}; {status}."
         )
 
     def _describe_protection(self) -> str:

@@ -31,7 +31,7 @@ from pydantic_core import to_json
 from collegium.common.cli.output import print_status, progress_bars
 from collegium.common.system.files import atomic_write
 from contracts.adapter.manifest import Buffer, Tensors
-from contracts.api.rounds import ProbeMetric
+from contracts.api.rounds import VoterMetric
 from contracts.digests import file_digest
 from contracts.sanitize import describe_validation_error, sanitize_text
 from contracts.task import TaskSpec
@@ -88,7 +88,7 @@ class RoundSummary(BaseModel):
         losses_before_nats: Each voter's validation loss before the round. Empty in a task without scores.
         losses_after_nats: The same after it.
         improvement_micronats: The improvement that the votes established, if any.
-        probe_metric: The new model's metric on the task's probe records, if the round has produced one.
+        voter_metric: The new model's metric on probe or held-out records, if the round has produced one.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid", ser_json_inf_nan="strings")
@@ -100,19 +100,19 @@ class RoundSummary(BaseModel):
     losses_before_nats: dict[str, float]
     losses_after_nats: dict[str, float]
     improvement_micronats: int | None
-    probe_metric: ProbeMetric | None = None
+    voter_metric: VoterMetric | None = None
 
     def __str__(self) -> str:
         accepted = list(self.proposals.values()).count("accepted")
         text = f"round {self.round}: {self.outcome}, {accepted} of {len(self.proposals)} proposals accepted"
         if self.outcome == "rejected" and accepted == len(self.proposals):
             return f"{text}, but too many voters found their aggregate worse than the last model"
+        metric = self.voter_metric
+        records = "probe" if metric and metric.source == "probes" else "validation"
         if self.losses_before_nats and self.losses_after_nats:
             before, after = fmean(self.losses_before_nats.values()), fmean(self.losses_after_nats.values())
-            text += (
-                f", {'probe' if self.probe_metric else 'validation'} loss {before:.3f} -> {after:.3f} nats"
-            )
-        return f"{text}, probe {self.probe_metric}" if self.probe_metric else text
+            text += f", {records} loss {before:.3f} -> {after:.3f} nats"
+        return f"{text}, {records} {metric}" if metric else text
 
 
 class Owner(BaseModel):

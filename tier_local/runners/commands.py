@@ -133,7 +133,7 @@ def evaluate(
         recipes=job.recipes,
         losses_nats=result.outcome.losses_nats,
         strata=result.outcome.strata,
-        probe_metric=result.outcome.probe_metric,
+        voter_metric=result.outcome.voter_metric,
     )
     report.write(out)
     log_round_metrics(network, spec, job.round_number, report)

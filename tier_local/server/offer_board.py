@@ -49,6 +49,7 @@ class OfferBoard:
         self._offers: tuple[Offer, ...] | None = None
         self._posted_unix_s = now_unix_s()
         self._reports: dict[str, dict[str, Participation]] = {}
+        self._shares_status: dict[str, bool] = {}
         self._report_counts = Counter[str]()
         self._connections = Counter[str]()
         self._failures: dict[tuple[str, str], Participation] = {}
@@ -85,9 +86,13 @@ class OfferBoard:
                 self._connections -= Counter([site])
                 self._changed.notify_all()
 
-    def report(self, site: str, participations: dict[str, Participation]) -> OfferList:
-        """Replace a site's report, and return the offers."""
+    def report(
+        self, site: str, participations: dict[str, Participation], shares_status: bool | None = None
+    ) -> OfferList:
+        """Replace a site's report and, unless it is None, its `share_status`. Return the offers."""
         with self._changed:
+            if shares_status is not None:
+                self._shares_status[site] = shares_status
             earlier = self._reports.pop(site, {})
             for digest in earlier:
                 if earlier[digest] != participations.get(digest):
@@ -139,6 +144,9 @@ class OfferBoard:
                 sites={
                     site: {digest: self._failures.get((site, digest), own) for digest, own in tasks.items()}
                     for site, tasks in self._reports.items()
+                },
+                shares_status={
+                    site: each for site, each in self._shares_status.items() if site in self._reports
                 },
                 connected=tuple(sorted(self._connections)),
                 missing_files=tuple(

@@ -5,7 +5,7 @@ from typing import Self
 from pydantic import BaseModel
 
 from collegium.common.cli.exit_codes import ExitCode
-from contracts.api.rounds import ProbeMetric
+from contracts.api.rounds import VoterMetric
 from contracts.api.statistics import DatasetStatistics
 from contracts.api.status import SiteHeartbeat, SiteProblem
 from contracts.errors import ProtocolError
@@ -50,7 +50,7 @@ class Outcome(BaseModel, frozen=True, extra="forbid"):
     strata: int = 0
     losses_nats: dict[str, float | None] = {}
     """Per adapter in an evaluate job; ``first`` and ``last`` in a train job."""
-    probe_metric: ProbeMetric | None = None
+    voter_metric: VoterMetric | None = None
     sites: tuple[SiteName, ...] = ()
     """The sites whose replies were aggregated."""
     sites_left_out: dict[SiteName, ExclusionReason] = {}

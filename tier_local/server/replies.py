@@ -14,7 +14,7 @@ import numpy as np
 
 from contracts.adapter.manifest import FloatArray, Manifest, Tensors
 from contracts.adapter.slices import LazyTensors
-from contracts.api.rounds import ProbeMetric
+from contracts.api.rounds import VoterMetric
 from contracts.api.statistics import DatasetStatistics
 from contracts.job import Job
 from contracts.task.data import get_strata
@@ -118,7 +118,7 @@ class ReplyReader:
             raise JobFailedError("the reply has a loss sum that its number of records cannot have")
         return vote
 
-    def read_probe_vote(self, reply: Reply) -> tuple[VoteSums, ProbeMetric | None]:
+    def read_probe_vote(self, reply: Reply) -> tuple[VoteSums, VoterMetric | None]:
         """Return a site's loss sums on the probe records, and the aggregate's metric on them."""
         return self.read_vote(reply), _expect(VoteReply, reply).probe_metric
 

@@ -13,8 +13,8 @@ from contracts.api.statistics import DatasetStatistics
 from contracts.digests import sha256_digest
 from contracts.job import PARENT, Job
 from contracts.sanitize import sanitize_excerpt
-from contracts.task import TaskSpec
-from tier_local.aggregation.votes import sum_votes
+from contracts.task.recipe import find_aggregate
+from tier_local.aggregation.votes import compute_accuracy, sum_votes
 from tier_local.common.errors import PROCESS_KILLED_MESSAGE, JobFailedError
 from tier_local.common.files import mmap_chunks
 from tier_local.common.network import Roster
@@ -132,12 +132,12 @@ def _evaluate(
     proposals = {digest: inputs[digest] for digest in job.proposal_digests}
     if (probes := job.spec.probes) is None:
         votes = select_summation(job, sites, folder).collect_votes(request, adapters, proposals)
-        return _aggregate_losses(job.spec, votes)
+        return _aggregate_votes(job, votes)
     delivery = OutgoingRequest(
         request, ReplyReader.read_probe_vote, sites.active, adapters, proposals, probes=inputs[probes.digest]
     )
     vote, metric = sites.ask_one(delivery)
-    return _aggregate_losses(job.spec, [vote]).model_copy(update={"probe_metric": metric})
+    return _aggregate_votes(job, [vote]).model_copy(update={"voter_metric": metric})
 
 
 def _aggregate_metrics(inner_rounds: Sequence[Sequence[TrainingMetrics]], window: int) -> Outcome:
@@ -169,7 +169,8 @@ def _aggregate_statistics(counts: Sequence[DatasetStatistics]) -> Outcome:
         raise JobFailedError("the sites' statistics exceed the limits of a report") from None
 
 
-def _aggregate_losses(spec: TaskSpec, sums: Sequence[VoteSums]) -> Outcome:
+def _aggregate_votes(job: Job, sums: Sequence[VoteSums]) -> Outcome:
+    spec, aggregate = job.spec, find_aggregate(job.recipes)
     totals = {name: sum_votes([each[name] for each in sums]) for name in sorted(sums[0])}
     min_records = spec.data.min_stratum_records
     losses = {name: total.loss_nats(min_records, spec.data.loss_weights) for name, total in totals.items()}
@@ -177,4 +178,5 @@ def _aggregate_losses(spec: TaskSpec, sums: Sequence[VoteSums]) -> Outcome:
         records=totals[PARENT].records,
         strata=totals[PARENT].count_strata(min_records),
         losses_nats={name: finite_or_none(loss) for name, loss in losses.items()},
+        voter_metric=compute_accuracy(totals[aggregate]) if aggregate and spec.reports_accuracy else None,
     )

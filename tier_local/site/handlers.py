@@ -14,6 +14,7 @@ from typing import Any, assert_never
 from contracts.job import PARENT
 from contracts.task.communication import compresses_inner_rounds
 from contracts.task.data import get_strata
+from contracts.task.recipe import find_aggregate
 from tier_local.common.devices import require_attention
 from tier_local.common.errors import InvalidInputError
 from tier_local.common.report import Progress
@@ -50,7 +51,7 @@ from tier_local.site.statistics import bin_records
 from tier_local.site.swarm import SwarmRound, build_keyring, create_swarm_key
 from tier_local.site.trainer import Trainer
 from tier_local.site.validation import score_records
-from tier_local.site.votes import compute_probe_metric, load_probes, sum_losses
+from tier_local.site.votes import add_accuracy, compute_probe_metric, load_probes, sum_losses
 from tier_local.site.weights import require_first_parent, require_known_weights
 from tier_local.transfers import FileTransport
 
@@ -209,17 +210,21 @@ class _Handlers:
             dataset = load_probes(permit, model, probes, request.probes)
             is_pooled = [permit.spec.data.loss_weights != "equal"] * len(dataset.examples)
         found = sum_losses(permit, model, adapters.distinct, dataset.examples, progress, is_pooled)
-        model.log_incidents(permit.site)
         empty = StratumSums.zeros(len(get_strata(permit.spec.data)))
         sums = {name: found[alias].rounded() if alias else empty for name, alias in adapters.aliases.items()}
-        if probes is None:
-            vote = results.SiteVote(sums)
-            return self._hold(vote, adapters) if permit.spec.masks("evaluate") else vote
-        aggregates = (adapters.aliases[name] for name, each in request.recipes.items() if each.weights)
-        if (aggregate := next(aggregates, None)) is None:
-            return results.ProbeVote(sums)
-        metric = compute_probe_metric(model, adapters.distinct[aggregate], dataset, progress)
-        return results.ProbeVote(sums, metric)
+        metric, name = None, find_aggregate(request.recipes)
+        if name is not None and (alias := adapters.aliases[name]) is not None:
+            if probes is not None:
+                metric = compute_probe_metric(model, adapters.distinct[alias], dataset, progress)
+            elif permit.spec.reports_accuracy:
+                sums[name] = add_accuracy(
+                    sums[name], model, adapters.distinct[alias], dataset.examples, progress
+                )
+        model.log_incidents(permit.site)
+        if probes is not None:
+            return results.ProbeVote(sums, metric)
+        vote = results.SiteVote(sums)
+        return self._hold(vote, adapters) if permit.spec.masks("evaluate") else vote
 
     def _count(self) -> results.Counts:
         kind = load_task_kind(self.permit.site, self.permit.spec)

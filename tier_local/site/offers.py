@@ -153,6 +153,9 @@ class Inbox:
     Args:
         site: The site's local settings.
         now_unix_s: The clock.
+
+    Attributes:
+        shares_status: The policy's `share_status` at the latest report; None until the policy has been read.
     """
 
     def __init__(self, site: SiteFile, now_unix_s: Callable[[], float] = time.time) -> None:
@@ -165,6 +168,7 @@ class Inbox:
         self._report: dict[str, Participation] = {}
         self._version: object = None
         self._requests = 0
+        self.shares_status: bool | None = None
 
     def update(self, response: OfferList) -> bool:
         """Store the server's response, and return whether the open tasks have changed.
@@ -231,6 +235,8 @@ class Inbox:
                 self._specs[digest] = spec
         # Hashing a large spec takes too long to do it for every report.
         if (version := self._read_version()) != self._version:
+            with suppress(PolicyRefusalError):
+                self.shares_status = read_policy(self._site.policy_file).share_status
             now_unix_s, earlier = self._now_unix_s(), self._state.participations
             self._report = {
                 digest: self._assess(digest).continue_from(earlier.get(digest), now_unix_s)

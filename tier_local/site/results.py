@@ -10,7 +10,7 @@ from typing import assert_never
 from uuid import uuid4
 
 from contracts.adapter.manifest import Buffer, Tensors
-from contracts.api.rounds import ProbeMetric
+from contracts.api.rounds import VoterMetric
 from contracts.api.statistics import DatasetStatistics
 from contracts.buffers import split_buffer
 from contracts.digests import ZERO_DIGEST, format_digest
@@ -74,7 +74,7 @@ class Update(_Computed):
 
 @dataclass(frozen=True)
 class SiteVote(_Computed):
-    """Sums of held-out losses, by adapter name."""
+    """Sums of held-out losses, by adapter name. The aggregate's may include its count of correct labels."""
 
     sums: Mapping[str, StratumSums]
 
@@ -84,7 +84,7 @@ class ProbeVote:
     """Sums of losses on the task's probe records, and the aggregate's metric. They use no patient."""
 
     sums: Mapping[str, StratumSums]
-    metric: ProbeMetric | None = None
+    metric: VoterMetric | None = None
 
 
 @dataclass(frozen=True)
@@ -241,7 +241,8 @@ def _describe_file(kind: PayloadKind, chunks: Iterable[Buffer]) -> Payload:
 
 def _format_sums(sums: StratumSums) -> dict[str, list[str]]:
     # Canonical JSON cannot represent NaN or integers above 2^53, so use strings.
-    return {
+    accuracy = {"accuracy": [str(sums.correct_records), str(sums.classified_records)]}
+    return (accuracy if sums.classified_records else {}) | {
         "loss_sums": [repr(float(value)) for value in sums.loss_sums],
         "record_counts": [str(int(value)) for value in sums.record_counts],
         "pooled": [repr(sums.pooled_loss_sum), str(sums.pooled_records)],

@@ -1,9 +1,10 @@
 """A site's evaluation of adapters for a vote, on its held-out records or on the task's probe records."""
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 
 from contracts.adapter.manifest import Tensors
-from contracts.api.rounds import ProbeMetric
+from contracts.api.rounds import VoterMetric
 from contracts.digests import sha256_digest
 from contracts.task.data import get_strata
 from contracts.task.probes import Probes
@@ -43,6 +44,25 @@ def sum_losses(
     return model.learner.evaluate(adapters, adjusted, progress, is_pooled)
 
 
+def add_accuracy(
+    sums: StratumSums,
+    model: SiteModel,
+    adapter: Tensors,
+    examples: Sequence[AnyExample],
+    progress: ProgressCallback,
+) -> StratumSums:
+    """Add to an adapter's loss sums how many of the same examples it classifies correctly.
+
+    As in a validation, it gets no label offsets, which would flatter it at a hospital with few labels.
+    """
+    assert model.learner is not None
+    if not examples or "accuracy" not in model.kind.list_scores():
+        return sums
+    results = model.learner.score(adapter, examples, lambda _, total: progress(total, total), False)
+    correct = sum(min(max(0, each.get("accuracy", 0)), 1) for each in results)
+    return replace(sums, classified_records=len(examples), correct_records=round(correct))
+
+
 def load_probes(permit: Permit, model: SiteModel, probes: Probes, file: FileReference | None) -> SiteDataset:
     """Download and tokenize a task's probe records.
 
@@ -63,7 +83,7 @@ def load_probes(permit: Permit, model: SiteModel, probes: Probes, file: FileRefe
 
 def compute_probe_metric(
     model: SiteModel, adapter: Tensors, probes: SiteDataset, progress: ProgressCallback
-) -> ProbeMetric | None:
+) -> VoterMetric | None:
     """Return a validation's first metric that needs no generation; None if the records are too few."""
     assert model.learner is not None
     results = model.learner.score(adapter, probes.examples, progress, False)
@@ -72,4 +92,6 @@ def compute_probe_metric(
         for number, (record, scores) in enumerate(zip(probes.records, results, strict=True))
     ]
     metrics = CohortResult.compute(summarize_in_groups(model.kind, cohort, 1).test).metrics
-    return next((ProbeMetric(name=name, **dict(each)) for name, each in metrics.items()), None)
+    return next(
+        (VoterMetric(name=name, source="probes", **dict(each)) for name, each in metrics.items()), None
+    )

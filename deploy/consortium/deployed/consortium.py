@@ -291,7 +291,7 @@ class DeployedConsortium:
             improvement_micronats=improvement.improvement_micronats,
             losses_before_nats={},
             losses_after_nats={},
-            probe_metric=closed.probe_metric,
+            voter_metric=closed.voter_metric,
         )
 
 

@@ -601,7 +601,8 @@ limitations = Einschränkungen
 contributions = Beiträge der Verbünde
 contributions-hint = in den Runden dieses Modells; Anzahl der Kliniken und Datensätze laut Selbstauskunft
 total-effect = Gesamte Loss-Senkung: { $effect } Nats
-probe-records = Auf den Prüfdatensätzen
+records-probes = Auf den Prüfdatensätzen
+records-heldout = Auf den zurückgehaltenen Datensätzen der Voter
 records-withheld = zum Datenschutz nicht genannt
 limitation-not_scored = Die Aufgabe hat keine Prüfdatensätze. Niemand hat ihre Vorschläge bewertet, und sie übersteht keinen unehrlichen Verbund.
 download = Download
@@ -1238,6 +1239,10 @@ state-in_round = In Runde { $n }
 state-finished = Abgeschlossen
 state-blocked = Blockiert
 state-since = Seit { $time }
+hospitals-unnamed = { $n ->
+    [one] Eine Klinik teilt ihren Status nicht
+   *[other] { $n } Kliniken teilen ihren Status nicht
+}
 hospitals-hidden = Für andere Verbünde nicht sichtbar
 stage-running = Läuft
 stage-waiting = Wartet
@@ -1364,11 +1369,13 @@ quality-title = Wird das Modell besser?
 summary-quality = <strong>{ $metric } { $source }.</strong>
 quality-source-validation = an den Testpersonen der Kliniken
 quality-source-probes = auf den Prüfdatensätzen
+quality-source-heldout = auf den zurückgehaltenen Datensätzen der Voter
 quality-source-votes = in den Abstimmungen der Verbünde
 quality-interval = 95-%-Intervall { $range }
 quality-curve = { $metric } pro Runde
 quality-start = Start
 quality-hint-probes = Schattiert: das 95-%-Intervall. Die Prüfdatensätze sind öffentlich.
+quality-hint-heldout = Schattiert: das 95-%-Intervall. Jeder Punkt ist der Median der Voter seiner Runde.
 quality-hint-votes = Wie viel weniger die Datensätze der Voter das Modell überraschen als zu Beginn. Schattiert: die Spanne der Voter.
 quality-hint-validation = Die Metrik der Aufgabe folgt, wenn die Kliniken das letzte Modell validieren.
 quality-none-private = Es gibt keine Kurve, weil diese private Aufgabe keine Prüfdatensätze hat und eine Bewertung jeder Runde an Patientendaten deren Privacy-Budget verbrauchen würde.
@@ -1458,7 +1465,7 @@ void = Runde annullieren …
 ## tasks/task.html
 
 votes-no-scores = Diese private Aufgabe hat keine Prüfdatensätze. Niemand bewertet ihre Vorschläge, und sie übersteht keinen unehrlichen Verbund. Beurteilen Sie das Modell nach seiner Validierung.
-summary-probe-metric = Auf den Prüfdatensätzen: { $metric }.
+summary-voter-metric = { $records }: { $metric }.
 summary-task-waiting = <strong>{ $n ->
         [one] 1 weiterer Verbund muss
        *[other] { $n } weitere Verbünde müssen

@@ -601,7 +601,8 @@ limitations = Limitations
 contributions = Contributions by network
 contributions-hint = in this model's rounds; hospital and record counts are self-reported
 total-effect = Total loss reduction: { $effect } nats
-probe-records = On the probe records
+records-probes = On the probe records
+records-heldout = On the voters' held-out records
 records-withheld = withheld for privacy
 limitation-not_scored = The task has no probe records, so nobody scored its proposals, and it survives no dishonest network.
 download = Download
@@ -1241,6 +1242,10 @@ state-in_round = In round { $n }
 state-finished = Finished
 state-blocked = Blocked
 state-since = Since { $time }
+hospitals-unnamed = { $n ->
+    [one] One hospital does not share its status
+   *[other] { $n } hospitals do not share their status
+}
 hospitals-hidden = Not visible to other networks
 stage-running = Running
 stage-waiting = Waiting
@@ -1367,11 +1372,13 @@ quality-title = Is the model getting better?
 summary-quality = <strong>{ $metric } { $source }.</strong>
 quality-source-validation = on the hospitals' test patients
 quality-source-probes = on the probe records
+quality-source-heldout = on the voters' held-out records
 quality-source-votes = in the networks' votes
 quality-interval = 95 % interval { $range }
 quality-curve = { $metric } by round
 quality-start = Start
 quality-hint-probes = Shaded: the 95 % interval. The probe records are public.
+quality-hint-heldout = Shaded: the 95 % interval. Each point is the median of that round's voters.
 quality-hint-votes = How much less the voters' records surprise the model than at the start. Shaded: the voters' range.
 quality-hint-validation = The task's own metric follows when the hospitals validate the last model.
 quality-none-private = There is no curve, because this private task has no probe records, and scoring each round on patients would spend their privacy budget.
@@ -1461,7 +1468,7 @@ void = Void round …
 ## tasks/task.html
 
 votes-no-scores = This private task has no probe records, so nobody scores its proposals, and it survives no dishonest network. Judge the model by its validation.
-summary-probe-metric = On the probe records: { $metric }.
+summary-voter-metric = { $records }: { $metric }.
 summary-task-waiting = <strong>{ $n ->
         [one] 1 more network
        *[other] { $n } more networks

@@ -51,7 +51,16 @@ class StatusService:
             require_node(unit, node)
             before = load_statuses(unit, node).get(node, NO_STATUS)
             jobs = [job.model_dump() for job in status.jobs]
-            unit.merge(Contact(node, now_unix_s, status.certificate_expires_unix_s, jobs, status.version))
+            unit.merge(
+                Contact(
+                    node,
+                    now_unix_s,
+                    status.certificate_expires_unix_s,
+                    jobs,
+                    status.version,
+                    status.unnamed_sites,
+                )
+            )
             store_reports(unit, node, status.tasks, now_unix_s)
             known = {site.name: site for site in unit.scalars(select(ReportedSite).filter_by(node=node))}
             for reported in status.sites:
@@ -135,7 +144,8 @@ def load_privacy_spent(unit: UnitOfWork, task: int) -> list[PrivacySpentResponse
         NotFoundError: The task does not exist.
     """
     digest = require_task(unit, task).terms.spec_digest
-    sites: Counter[str] = Counter()
+    # A hospital that is only counted is one more that has not reported its noise.
+    sites = Counter({each.node: each.unnamed_sites for each in unit.scalars(select(Contact))})
     reported: dict[str, list[TaskEgress]] = defaultdict(list)
     for node, text in unit.execute(
         select(ReportedSite.node, case((ReportedSite.summary.contains(digest), ReportedSite.summary)))

@@ -23,6 +23,7 @@ class Contact(DataclassTable):
     jobs: Mapped[list[dict[str, Any]]] = mapped_column(JSON, default_factory=list)
     """A `JobProgress` for each running job."""
     version: Mapped[str | None] = mapped_column(String(50), default=None)
+    unnamed_sites: Mapped[int] = mapped_column(default=0, server_default="0")
 
 
 class ReportedSite(DataclassTable):

@@ -62,3 +62,13 @@ def test_protection_is_claimed_only_with_noise_and_with_its_limits() -> None:
         assert limited[4].startswith(plain.removesuffix(".") + "; ")
     assert ";" in summarize(make_private(CHAT, unit="record", epsilon=1))[4]
     assert ";" in summarize(make_private(CHAT, unit="patient", epsilon=20))[4]
+
+
+def test_the_review_names_the_accuracy_of_votes_and_who_sees_the_status() -> None:
+    spec = task_spec(data=task_spec().data.model_dump(mode="json") | {"labels": ["a", "b", "c"]})
+    assert "accuracy" in summarize(spec, "evaluate")[3]
+    assert "accuracy" not in summarize(make_private(spec), "evaluate")[3]
+    for is_shared in (True, False):
+        policy = POLICY.model_copy(update={"share_status": is_shared})
+        text = TaskSummary(spec, "aurora", policy, ["train"], None).to_facts()["What leaves, and to whom"]
+        assert ("auditors" in text) == is_shared

@@ -56,12 +56,16 @@ class StratumSums:
         record_counts: Number of records, `(S,)`. Counts are fractional only after `scale`.
         pooled_loss_sum: Sum of the clipped losses of the pooled records.
         pooled_records: Number of pooled records.
+        classified_records: All records if the adapter's accuracy was measured, and otherwise 0.
+        correct_records: Those of them that got the right label. Neither count enters a loss.
     """
 
     loss_sums: NDArray[np.float64]
     record_counts: NDArray[np.int64 | np.float64]
     pooled_loss_sum: float = 0.0
     pooled_records: float = 0
+    classified_records: float = 0
+    correct_records: float = 0
 
     @classmethod
     def from_losses(
@@ -102,6 +106,8 @@ class StratumSums:
                 record_counts=np.add(total.record_counts, part.record_counts),
                 pooled_loss_sum=total.pooled_loss_sum + part.pooled_loss_sum,
                 pooled_records=total.pooled_records + part.pooled_records,
+                classified_records=total.classified_records + part.classified_records,
+                correct_records=total.correct_records + part.correct_records,
             )
         return total
 
@@ -112,6 +118,8 @@ class StratumSums:
             self.record_counts.astype(np.float64) * factor,
             self.pooled_loss_sum * factor,
             self.pooled_records * factor,
+            self.classified_records * factor,
+            self.correct_records * factor,
         )
 
     @property
@@ -121,6 +129,13 @@ class StratumSums:
             (*self.loss_sums, self.pooled_loss_sum), (*self.record_counts, self.pooled_records), strict=True
         )
         return all(0 <= total <= MAX_LOSS_NATS * count for total, count in cells)
+
+    def clip_accuracy(self) -> Self:
+        """Return a copy whose accuracy lies between 0 and 1, and weighs no more than the losses' records."""
+        classified = min(max(0, self.classified_records), self._total_count)
+        return replace(
+            self, classified_records=classified, correct_records=min(max(0, self.correct_records), classified)
+        )
 
     def rounded(self) -> Self:
         """Return a copy with the loss sums rounded to `LOSS_DECIMALS` decimal places."""

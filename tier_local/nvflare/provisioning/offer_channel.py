@@ -48,6 +48,7 @@ _log = logging.getLogger(__name__)
 
 class _SiteRequest(LifecycleModel):
     participations: Participations
+    shares_status: bool | None = None
     file: Digest | None = None
     """A file that the response must carry."""
 
@@ -65,7 +66,7 @@ def serve_site(connection: ssl.SSLSocket, board: OfferBoard, site: str) -> None:
     with board.connect(site), suppress(OSError):
         while True:
             request, _ = _receive(connection, _SiteRequest, _MAX_REPORT_BYTES, 0)
-            offers = board.report(site, request.participations)
+            offers = board.report(site, request.participations, request.shares_status)
             _send(connection, offers, board.read_file(request.file) if request.file else b"")
             time.sleep(_MIN_REPORT_INTERVAL_S)
 
@@ -125,7 +126,10 @@ def follow_offers(kit: Kit, site: SiteFile) -> NoReturn:
 
 
 def _exchange(connection: ssl.SSLSocket, inbox: Inbox) -> None:
-    request = _SiteRequest(participations=inbox.release_report(), file=inbox.choose_missing_file())
+    report = inbox.release_report()
+    request = _SiteRequest(
+        participations=report, shares_status=inbox.shares_status, file=inbox.choose_missing_file()
+    )
     with _translate_errors():
         _send(connection, request)
         response, file = _receive(connection, OfferList)

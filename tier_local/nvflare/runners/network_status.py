@@ -54,7 +54,9 @@ def offer_tasks(network: Network, offers: Sequence[Offer], file: bytes) -> Netwo
     names, reports = tuple(site.name for site in network.sites), None
     if network.environment != "production" or network.admin_kit is None:
         ready = {each.spec_digest: Participation(decision="ready", since_unix_s=0) for each in offers}
-        reports = HospitalReports(sites=dict.fromkeys(names, ready), connected=names)
+        reports = HospitalReports(
+            sites=dict.fromkeys(names, ready), connected=names, shares_status=dict.fromkeys(names, True)
+        )
     else:
         with suppress(ConnectionFailedError):
             reports = post_offers(Kit.load(network.admin_kit), tuple(offers), file)

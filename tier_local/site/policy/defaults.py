@@ -37,6 +37,7 @@ def build_default_policy(site: str) -> dict[str, object]:
         "share_gradients": False,
         "share_error_messages": False,
         "share_egress_summary": False,
+        "share_status": True,
     }
 
 

@@ -43,6 +43,7 @@ def describe_policy(policy: Policy) -> Iterator[str]:
     yield f"gradients of single batches without noise: {'shared' if policy.share_gradients else 'not shared'}"
     yield f"error messages: {'shared' if policy.share_error_messages else 'not shared'}"
     yield f"egress summary: {'shared with the hub' if policy.share_egress_summary else 'not shared'}"
+    yield f"name and state: {'shared with the hub' if policy.share_status else 'kept within the network'}"
     yield f"pause: all work is refused while a file {PAUSE_FILE} is next to the policy"
 
 

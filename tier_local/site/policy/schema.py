@@ -252,6 +252,8 @@ class Policy(_PolicyModel):
     """Whether error messages may be sent to the server. They never are once records were opened."""
     share_egress_summary: bool
     """Whether replies include a summary of the egress log, which the network reports to the hub."""
+    share_status: bool = True
+    """Whether the network tells the hub this hospital's name and state. If not, the hub only counts it."""
 
     @model_validator(mode="after")
     def _check_peers(self) -> Self:
@@ -268,10 +270,11 @@ class Policy(_PolicyModel):
         """SHA-256 of the policy as canonical JSON (RFC 8785), without tasks, data sets and plugins.
 
         A network signs this digest for each task, so it must not change when another task is approved or
-        revoked. It also omits the pinned peers, which change with every renewed certificate. It names
-        format 2, so that what a network has signed holds in both formats.
+        revoked. It also omits the pinned peers, which change with every renewed certificate, and
+        `share_status`, which a hospital may withdraw at any time. It names format 2,
+        so that what a network has signed holds in both formats.
         """
-        omitted = {"grants", "refusals", "datasets", "plugins", "peers"}
+        omitted = {"grants", "refusals", "datasets", "plugins", "peers", "share_status"}
         fields = self.model_dump(mode="json", by_alias=True, exclude=omitted)
         return sha256_digest(rfc8785.dumps(fields | {SCHEMA_KEY: _FORMAT_2}))
 

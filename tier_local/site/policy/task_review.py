@@ -126,6 +126,11 @@ def _describe_votes(spec: TaskSpec) -> str:
     text = f"on {records} held-out records; your network's server gets the sum of their losses"
     if spec.data.loss_weights == "equal":
         text += f" in up to {len(get_strata(spec.data))} strata and a pool"
+    if spec.reports_accuracy:
+        text += (
+            ", and how many of them the round's model classifies correctly. The hub gets your network's "
+            "accuracy, and shows the median over the networks"
+        )
     return text
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from fastapi import FastAPI
 
-from contracts.api.lifecycle import NetworkTask
+from contracts.api.lifecycle import NetworkTask, Wait
 from contracts.protocol.governance_actions import Pause, VoidRound
 from contracts.protocol.messages import UNAVAILABLE_SCORE
 from contracts.protocol.phase import Phase
@@ -16,6 +16,7 @@ from orchestrator.chain.projection.lookups import require_round
 from orchestrator.reports.overview import SILENT_NETWORK_S
 from orchestrator.rounds.rules import RoundFailure, explain_failure
 from orchestrator.rounds.tables import AbsenceNote
+from orchestrator.worker.waits import find_reported_cause
 from tests.support.dashboard_scenario import (
     AARE,
     BIRS,
@@ -103,6 +104,25 @@ def test_the_map_follows_each_hospital_through_a_round(scenario: Scenario, app: 
     assert list_activities(read(scenario, app))["Birs General"] == "finished"
 
 
+def test_a_hospital_that_shares_no_status_is_counted_and_may_be_working(
+    scenario: Scenario, app: FastAPI
+) -> None:
+    scenario.set_up_task()
+    wait = Wait(party="hospital", name="Aare West", cause="paused", since_unix_s=1)
+    task = build_task_report(scenario, AARE, "ready", {"General": "refused", "West": "ready"})
+    task = task.model_copy(update={"waits": (wait,)})
+    report_status(app.state.services, AARE, "not_connected", tasks=(task,), is_named=False)
+    scenario.start_round()
+    scenario.track_waits()
+    page = read(scenario, app)
+    assert list_activities(page) == {"Aare General": "refused"}
+    assert (list_activities(page, "network")[AARE], 'data-unnamed="1"' in page) == ("training", True)
+    assert find_reported_cause(task.restrict_to(["Aare General"])) is None
+    assert "West" not in task.restrict_to(["Aare General"]).model_dump_json()
+    for path in ("/", "/tasks/1", "/networks", f"/networks/{AARE}"):
+        assert "Aare West" not in read(scenario, app, path)
+
+
 def test_the_map_claims_nothing_about_the_hospitals_of_a_silent_network(
     scenario: Scenario, app: FastAPI
 ) -> None:
@@ -145,7 +165,7 @@ def test_a_time_in_the_future_shows_a_wrong_clock(
     assert read(scenario, app).count("data-clock") == warnings
 
 
-def test_the_curve_is_the_probe_metric_or_else_follows_from_the_votes(
+def test_the_curve_is_the_voter_metric_or_else_follows_from_the_votes(
     scenario: Scenario, app: FastAPI
 ) -> None:
     scenario.set_up_task(rounds=9)
@@ -159,8 +179,8 @@ def test_the_curve_is_the_probe_metric_or_else_follows_from_the_votes(
         unfolded = visible_text(re.sub(r"<details.*?</details>", "", each, flags=re.DOTALL))
         assert not re.search("nats|Committing|Revealing|Attesting", unfolded)
 
-    scenario.report_probe_metric(1, 0.7)
-    scenario.report_probe_metric(3, 0.8)
+    scenario.report_voter_metric(1, 0.7)
+    scenario.report_voter_metric(3, 0.8)
     page = read(scenario, app)
     assert list_points(page) == ["1 0.7", "3 0.8"]
     assert message("range", low="0.750", high="0.850") in visible_text(page)
@@ -172,12 +192,26 @@ def test_the_curve_is_the_probe_metric_or_else_follows_from_the_votes(
     assert (list_points(page), 'data-quality="auroc"' in page) == (["1 0.7"], True)
 
 
+def test_an_accuracy_on_held_out_records_is_called_that_and_is_bounded(
+    scenario: Scenario, app: FastAPI
+) -> None:
+    scenario.set_up_task()
+    for number, value in ((1, 1e9), (2, 0.8)):
+        scenario.play_round()
+        scenario.report_voter_metric(number, value, "accuracy", "heldout")
+    page = read(scenario, app)
+    assert list_points(page) == ["1 1", "2 0.8"]
+    assert message("quality-source-heldout") in visible_text(page)
+    assert message("range", low="0.750", high="0.850") in visible_text(page)
+    assert message("records-heldout") in visible_text(read(scenario, app, "/tasks/1/rounds/2"))
+
+
 @pytest.mark.parametrize(("name", "value"), [("loss_nats", 1e300), ("rmse", -1e308)])
 def test_no_reported_metric_breaks_a_page(scenario: Scenario, app: FastAPI, name: str, value: float) -> None:
     scenario.set_up_task()
     for number, each in ((1, value), (2, -value)):
         scenario.play_round()
-        scenario.report_probe_metric(number, each, name)
+        scenario.report_voter_metric(number, each, name)
     assert len(list_points(read(scenario, app))) == 2
     read(scenario, app, "/tasks/1/rounds/1")
 

@@ -32,7 +32,7 @@ SCHEMAS = {
     "0114": "66c99319e49cb5d1",
     "0115": "66c99319e49cb5d1",
     "0116": "6379285e134e3d0d",
-    "0117": "34ba39f8743dc0a5",
+    "0117": "da58747d3d809be0",
 }
 """Schema digests by revision. A released digest never changes: add a migration and a new entry."""
 
@@ -98,7 +98,8 @@ def test_a_recalibrated_validation_is_computed_again(tmp_path: Path, databases: 
         for table in ("work_evidence", "task_starts"):
             all_tables().tables[table].drop(connection)
         connection.exec_driver_sql("ALTER TABLE spec_metadata DROP COLUMN probes_digest")
-        connection.exec_driver_sql("ALTER TABLE round_aggregates DROP COLUMN probe_metric")
+        connection.exec_driver_sql("ALTER TABLE round_aggregates DROP COLUMN voter_metric")
+        connection.exec_driver_sql("ALTER TABLE contacts DROP COLUMN unnamed_sites")
         row = {"node": "north", "report_digest": ZERO_DIGEST, "report": json.dumps(stored)}
         connection.execute(insert(ValidationReport).values(key | row))
         row = {"report_digests": {}, "summary": {}, "result": '{"recalibration": {"intercept": -9}}'}

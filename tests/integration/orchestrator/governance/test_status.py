@@ -89,6 +89,7 @@ def test_unchanged_report_counts_as_contact_but_not_as_a_change(rig: Rig) -> Non
         "sites": [],
         "version": None,
         "is_compatible": True,
+        "unnamed_sites": 0,
     }
     first_unix_s = rig.clock.unix_s
     report(rig, NODE, b=summary(1.0), a=None)
@@ -155,6 +156,7 @@ class RunningReporter:
     rig: Rig
     folder: Path
     seen: list[SiteStatus] = field(default_factory=lambda: [SiteStatus(name="a"), SiteStatus(name="b")])
+    unnamed: set[str] = field(default_factory=set)
     sign_ins: int = 0
     is_hub_away: bool = False
     node: str = NODE
@@ -176,7 +178,7 @@ class RunningReporter:
     def sleep(self, seconds: float) -> None:
         for _ in range(int(seconds / POLL_INTERVAL_S)):
             self.rig.clock.unix_s += int(POLL_INTERVAL_S)
-            self.declarer.run_once()
+            self.declarer.run_once({each.name for each in self.seen} - self.unnamed)
 
     def hears(self, *news: SiteHeartbeat) -> None:
         (self.folder / HEARTBEATS_FILE).write_bytes(HEARTBEATS.dump_json(news))
@@ -191,6 +193,17 @@ class RunningReporter:
             raise HubUnavailableError("away")
         self.sign_ins += 1
         return self.rig.make_node_client(self.node)
+
+
+def test_a_hospital_that_stops_sharing_its_status_is_only_counted(rig: Rig, tmp_path: Path) -> None:
+    node = RunningReporter(rig, tmp_path)
+    node.hears(SiteHeartbeat(name="b", summary=EgressSummary.model_validate(summary(1.0))))
+    assert len(rig.get(EGRESS)["items"]) == 1
+    node.unnamed = {"b"}
+    node.sleep(MAX_REFRESH_INTERVAL_S)
+    status = rig.get(SITES)
+    assert ([each["name"] for each in status["sites"]], status["unnamed_sites"]) == (["a"], 1)
+    assert rig.get(EGRESS)["items"] == []
 
 
 def test_running_node_reports_its_status(rig: Rig, tmp_path: Path) -> None:

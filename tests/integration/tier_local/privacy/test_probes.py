@@ -35,8 +35,8 @@ def test_probes_stop_poison_and_give_a_metric_without_reading_a_patient(tmp_path
 
     first = run.rounds[0]
     assert (first.outcome, first.proposals["a"]) == ("final", "refused")
-    assert first.probe_metric.name == "auroc"
-    assert 0.5 < first.probe_metric.low < first.probe_metric.value < first.probe_metric.high
+    assert first.voter_metric.name == "auroc"
+    assert 0.5 < first.voter_metric.low < first.voter_metric.value < first.voter_metric.high
     entries = [row.entry for log in tmp_path.rglob("egress.jsonl") for row in read_rows(log.parent)]
     assert {each.use for each in entries if isinstance(each, PrivacyEvent)} <= {"train", "statistics"}
     sent = [each for each in entries if isinstance(each, EgressEvent)]

@@ -5,7 +5,8 @@ from typing import Any
 
 import pytest
 
-from contracts.job import PARENT
+from contracts.api.rounds import VoterMetric
+from contracts.job import PARENT, Job
 from contracts.protocol.messages import SCORE_LIMIT_MICRONATS
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Fault, Standing
@@ -97,3 +98,23 @@ def make_poisoned_sim(
         monkeypatch.setattr(sim.nodes[node].inner, "train", _time_out)
         monkeypatch.setattr(sim.nodes[node].inner, "evaluate", _time_out)
     return sim
+
+
+@pytest.mark.parametrize(("first_step", "expected"), [(None, 0.5), (-1.0, 0.9)], ids=["honest", "poisoned"])
+def test_the_hub_gets_the_metric_of_the_accepted_aggregate(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, first_step: float | None, expected: float
+) -> None:
+    """The vote's metric includes every proposal, so it does not apply once one is refused."""
+    sim = Sim(tmp_path, nodes=3, proposers=3)
+    inner = next(iter(sim.nodes.values())).inner
+    inner.step, evaluate, reported = first_step or inner.step, type(inner).evaluate, []
+
+    def measure(self: Any, job: Job, *rest: Any) -> EvaluationResult:
+        value = 0.9 if "accepted" in job.candidates else 0.5
+        metric = VoterMetric(name="accuracy", source="heldout", value=value, low=0, high=1)
+        return EvaluationResult(evaluate(self, job, *rest).losses_nats, metric)
+
+    monkeypatch.setattr(type(inner), "evaluate", measure)
+    monkeypatch.setattr(type(sim.hub), "report_aggregate", lambda *arguments: reported.extend(arguments[5:]))
+    assert sim.coordinate() is Phase.FINAL
+    assert {each.value for each in reported} == {expected}

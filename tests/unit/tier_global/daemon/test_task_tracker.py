@@ -86,6 +86,28 @@ def test_without_an_event_the_chain_is_read_only_after_a_failure_or_a_minute(tmp
     assert [count_reads(), count_reads(), count_reads()] == [1, 1, 0]
 
 
+def test_a_hospital_is_named_only_after_it_has_agreed_and_until_it_withdraws(
+    node: Node, tmp_path: Path
+) -> None:
+    def hear(node: Node, **said: bool) -> frozenset[str]:
+        node.network = NETWORK.model_copy(update={"reports": HospitalReports(shares_status=said)})
+        node.track(lambda _: VIEW)
+        return node.tracker.named_sites
+
+    assert [hear(node), hear(node, a=True, stranger=True)] == [set(), {"a"}]
+    restarted = Node(tmp_path)
+    assert [hear(restarted), hear(restarted, a=False), hear(restarted)] == [{"a"}, set(), set()]
+
+
+def test_a_site_that_only_validates_is_not_reported_as_ready_for_rounds(node: Node) -> None:
+    own = {TERMS.spec_digest: Participation(decision="ready", since_unix_s=1)}
+    reports = HospitalReports(sites={"a": own, "b": own}, connected=("a", "b"))
+    node.network = NETWORK.model_copy(update={"sites": ("a", "b"), "reports": reports})
+    node.track(lambda _: node.signed)
+    hospitals = node.tracker.tasks[0].to_report().hospitals
+    assert [each.obstacle for each in hospitals.values()] == [None, "statistics_only"]
+
+
 def test_an_old_view_does_not_use_up_a_new_approval(node: Node) -> None:
     node.decisions.delete(1)
     node.track(lambda _: node.signed)

@@ -25,6 +25,7 @@ from tier_local.site.final_models import FINAL_MODELS_FOLDER
 from tier_local.site.offers import MAX_SILENCE_S, MAX_TEMPLATES, Inbox
 from tier_local.site.policy import approval
 from tier_local.site.policy.egress import lock_egress_log
+from tier_local.site.policy.schema import read_policy
 
 SPEC = task_spec(base_model={"source": {"kind": "folder", "name": "model"}, "digest": sha256_digest(b"")})
 WEIGHTS = ["base-model", "initial-adapter"]
@@ -58,7 +59,7 @@ class Network:
     def exchange(self) -> dict[str, Participation]:
         for _ in range(4):
             report, wanted = self.inbox.release_report(), self.inbox.choose_missing_file()
-            response = self.board.report("one", report)
+            response = self.board.report("one", report, self.inbox.shares_status)
             if wanted and (file := self.board.read_file(wanted)):
                 self.inbox.store_file(wanted, file)
             self.inbox.update(response)
@@ -95,6 +96,17 @@ class Network:
 @pytest.fixture
 def network(tmp_path: Path) -> Network:
     return Network(tmp_path)
+
+
+def test_the_server_learns_whether_a_hospital_shares_its_status(network: Network) -> None:
+    network.exchange()
+    assert network.board.read_reports().shares_status == {"one": True}
+    digest = read_policy(file := network.hospital.settings.policy_file).digest
+    file.write_text(json.dumps(json.loads(file.read_text()) | {"share_status": False}))
+    network.restart()
+    network.exchange()
+    assert network.board.read_reports().shares_status == {"one": False}
+    assert read_policy(file).digest == digest, "the tasks that its network has signed go on"
 
 
 def test_each_step_of_a_hospital_shows_at_the_server_and_in_the_egress_log(network: Network) -> None:

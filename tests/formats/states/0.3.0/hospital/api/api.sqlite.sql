@@ -34,10 +34,10 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1799086250,'uid 0','host','submit records for task 0x5a24778dd5b6c4a2081f5e3c06f82f5437bc016aff6b61bf85f1224ade3d80c4',NULL,NULL,NULL,'started',NULL,'b38597726a6048fd8c9d0ffea13ecf82','0x84bdeb5ac8a7352268429e2ac0bdc9f89cd183345516a4f9a4ae503647b923b5','0x0000000000000000000000000000000000000000000000000000000000000000','0x23bff56f2acd65ff9281cbdc0829df819297488ff38778a6ae4e6196a4910027');
-INSERT INTO "audit_log" VALUES(2,1799086250,'uid 0','host','submit records for task 0x5a24778dd5b6c4a2081f5e3c06f82f5437bc016aff6b61bf85f1224ade3d80c4',NULL,NULL,NULL,'done',NULL,'2b1a9502ed5e43eea886c0064b00dc97','0xb7c0f458df5f62bb0f34591f888395cede5ef919fdab5d3431fc39c649958874','0x23bff56f2acd65ff9281cbdc0829df819297488ff38778a6ae4e6196a4910027','0x7afda7754e08c3600ae8d9fcace931592a271a365543de2b602cc73031aba27c');
-INSERT INTO "audit_log" VALUES(3,1799086252,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'started',NULL,'6b13b87a16e14f07a61bc76252457506','0xff22ad0343e406b0cc72e272c75ddb207ad1363eb4691521784c3498989104eb','0x7afda7754e08c3600ae8d9fcace931592a271a365543de2b602cc73031aba27c','0xedebccddea8132354493254976b4eab9c0e2eba21de824d7ea6f59facb6372b9');
-INSERT INTO "audit_log" VALUES(4,1799086252,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'done',NULL,'fad8642f525745a686bf9ee9649e38f5',NULL,'0xedebccddea8132354493254976b4eab9c0e2eba21de824d7ea6f59facb6372b9','0x938d6fbf021abc38b6ef609c1560c5d8735f87765abcd4cff2313a84ae903967');
+INSERT INTO "audit_log" VALUES(1,1799100697,'uid 0','host','submit records for task 0x5a24778dd5b6c4a2081f5e3c06f82f5437bc016aff6b61bf85f1224ade3d80c4',NULL,NULL,NULL,'started',NULL,'ac0cdb2f35734e11b5c403cade81b7e7','0x84bdeb5ac8a7352268429e2ac0bdc9f89cd183345516a4f9a4ae503647b923b5','0x0000000000000000000000000000000000000000000000000000000000000000','0x754678890a8a0a6aacdafe923fef650b40e5800186cf1342bbd03ad07fa856b1');
+INSERT INTO "audit_log" VALUES(2,1799100697,'uid 0','host','submit records for task 0x5a24778dd5b6c4a2081f5e3c06f82f5437bc016aff6b61bf85f1224ade3d80c4',NULL,NULL,NULL,'done',NULL,'95907492c1144287a18bf8dd029b3b77','0xb7c0f458df5f62bb0f34591f888395cede5ef919fdab5d3431fc39c649958874','0x754678890a8a0a6aacdafe923fef650b40e5800186cf1342bbd03ad07fa856b1','0x37508bfc888ca1242af1a62103958b54c8fac4dfd7478b73066bc537d112fdf3');
+INSERT INTO "audit_log" VALUES(3,1799100698,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'started',NULL,'91b9eda5ad234b99aba3265d81b0c580','0xff22ad0343e406b0cc72e272c75ddb207ad1363eb4691521784c3498989104eb','0x37508bfc888ca1242af1a62103958b54c8fac4dfd7478b73066bc537d112fdf3','0x9e46f36bc3edd0df560196516b2f245c927aaf7c62b5532d54c4c54cb83f60f9');
+INSERT INTO "audit_log" VALUES(4,1799100698,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'done',NULL,'9229ddad1e67418cad80aaf167c479fb',NULL,'0x9e46f36bc3edd0df560196516b2f245c927aaf7c62b5532d54c4c54cb83f60f9','0x44f8eddedc4bdca28561982bf6c35a2e3dfbf8f00ce71655aad5f72825db36b8');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -56,10 +56,10 @@ CREATE TABLE sent_notices (
 	day BIGINT NOT NULL, 
 	PRIMARY KEY (digest)
 );
-CREATE INDEX ix_audit_log_principal ON audit_log (principal);
 CREATE INDEX ix_audit_log_task ON audit_log (task);
-CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
+CREATE INDEX ix_audit_log_principal ON audit_log (principal);
 CREATE INDEX ix_audit_log_node ON audit_log (node);
+CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
 CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
 CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
 DELETE FROM "sqlite_sequence";

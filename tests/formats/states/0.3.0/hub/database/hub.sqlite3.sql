@@ -32,9 +32,9 @@ CREATE TABLE api_tokens (
 	issuers JSON NOT NULL, 
 	UNIQUE (secret_hash)
 );
-INSERT INTO "api_tokens" VALUES(1799086153,'the hub',NULL,1,'789b4236b0fd51d50cdd2e1312e6342d5e10476fb744ae2038c23b135dfe4ed0','first admin','admin',NULL,NULL,1806862153,'[]');
-INSERT INTO "api_tokens" VALUES(1799086153,'the hub',NULL,2,'148612c957b323a05131ed26dfe95a77ddfba9053a79af891cc7517809be3135','first auditor','auditor',NULL,NULL,1806862153,'[]');
-INSERT INTO "api_tokens" VALUES(1799086153,'the hub',NULL,3,'bb7694c5ea2742afd62ce59bbd86adc7905496a583decca858bd4cd0466f2415','coordinator','coordinator',NULL,NULL,1806862153,'[]');
+INSERT INTO "api_tokens" VALUES(1799100687,'the hub',NULL,1,'e96306e57242675f7e2e171a3dc299ac68fb3c9e6e32c088f2092aec68b267eb','first admin','admin',NULL,NULL,1806876687,'[]');
+INSERT INTO "api_tokens" VALUES(1799100687,'the hub',NULL,2,'ad0d77ae776d7188aa99ad74890f74490d6ed0d4e4dedce195f66c3dc222f59c','first auditor','auditor',NULL,NULL,1806876687,'[]');
+INSERT INTO "api_tokens" VALUES(1799100687,'the hub',NULL,3,'f74610eacff591ac048d1c4dff7ac184ae55993d7f3e03bc94f2c5d8cc3b4256','coordinator','coordinator',NULL,NULL,1806876687,'[]');
 CREATE TABLE audit_check (
 	begun_unix_s BIGINT NOT NULL, 
 	checked_rows BIGINT NOT NULL, 
@@ -72,11 +72,11 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1799086153,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'4ca7ae16ce4a40479812f96cd0a109e0',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0x13f1bd9c0162f1138b63b4ab08aa113799a0c7c39bcbf92dfefb515b6b432dca');
-INSERT INTO "audit_log" VALUES(2,1799086153,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'b6bbef616a3a465e9aa29e13e31676b8',NULL,'0x13f1bd9c0162f1138b63b4ab08aa113799a0c7c39bcbf92dfefb515b6b432dca','0x87d06e0ddb800a35179daa8dbdb62e73f3cf151321d0a6030f7933fdb9bbedaf');
-INSERT INTO "audit_log" VALUES(3,1799086153,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'299cc1a57a2e40eabce4cadf7ebe965c',NULL,'0x87d06e0ddb800a35179daa8dbdb62e73f3cf151321d0a6030f7933fdb9bbedaf','0x340842895326ed424dcfc229e69fe24d1cde838c3f7eae48617ffac3133c64bc');
-INSERT INTO "audit_log" VALUES(4,1799086153,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'125d08a881ef4e2596226122dbb28e2e',NULL,'0x340842895326ed424dcfc229e69fe24d1cde838c3f7eae48617ffac3133c64bc','0x54d355d34e31acaed224dcc017381bdd40e20c7c54029dc302764e91f0fdcbef');
-INSERT INTO "audit_log" VALUES(5,1799086153,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'6b5f710d330c48898cd03a39f2a6293f',NULL,'0x54d355d34e31acaed224dcc017381bdd40e20c7c54029dc302764e91f0fdcbef','0xc6e90a2302879d694b56fea02b07be2437a0ccee0769fcf7354cf9e62f3acbfc');
+INSERT INTO "audit_log" VALUES(1,1799100687,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'ad11f41cf9a5480c96dee36216ab5038',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0x2e4f80f979014dcfd11bc5898cf43d0ee809462431d7870e775ad4e1292b89bf');
+INSERT INTO "audit_log" VALUES(2,1799100687,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'ad1668b77e104246bf0f5ea3faef3633',NULL,'0x2e4f80f979014dcfd11bc5898cf43d0ee809462431d7870e775ad4e1292b89bf','0x38e85f58abcd6a841c0210f01751708a1f98693a12efbff58d2f34029612d5ea');
+INSERT INTO "audit_log" VALUES(3,1799100687,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'7069dbe7114b41de95f567eddb118410',NULL,'0x38e85f58abcd6a841c0210f01751708a1f98693a12efbff58d2f34029612d5ea','0xda232082949e8b5a74c34a072885f84c3eed3120f9de43683d542897dcbecce6');
+INSERT INTO "audit_log" VALUES(4,1799100687,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'78e3d6c86cfe42a594f8ebe52defd61f',NULL,'0xda232082949e8b5a74c34a072885f84c3eed3120f9de43683d542897dcbecce6','0x14d3f96dc7b0bfb9bbcf9a76068f603c9d028251790525b93cf768c82c4e647e');
+INSERT INTO "audit_log" VALUES(5,1799100687,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'ab02c2f5231547869d2d0b3350be4de0',NULL,'0x14d3f96dc7b0bfb9bbcf9a76068f603c9d028251790525b93cf768c82c4e647e','0x08d8349ce3202936c466266e29c4c3c7832ef12d3f8f9cae5af68afc9cd354eb');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -90,14 +90,14 @@ CREATE TABLE chain_blocks (
 	hash VARCHAR(66) NOT NULL, 
 	PRIMARY KEY (number)
 );
-INSERT INTO "chain_blocks" VALUES(1,'0x8c7d934d117298b9fc369ef4d00e87c0921e88c6f29bc46d07a4d37641686240');
-INSERT INTO "chain_blocks" VALUES(2,'0x7faafe387caae57a9707f07a10e8ee2cbd9db5625a40dae1b42e10b30dcf953b');
-INSERT INTO "chain_blocks" VALUES(3,'0xa9736c92f31e214620227b80a4bfb159d4112dcc0f0cc7d08db6217c60d94ce7');
-INSERT INTO "chain_blocks" VALUES(4,'0x8f8d71796075d4ecacafc43af803bc6e73c8f98cff9f0d3d656ed5037e8d9e4d');
-INSERT INTO "chain_blocks" VALUES(5,'0x6e8c9a2caedf9bf28fa65ec5706e66548be161bd50e2fc2db1d285ef47f40a34');
-INSERT INTO "chain_blocks" VALUES(6,'0x90c9a5cf92645f1fa116683f78095a5382e6d437c40fbecbdd39a98fab9c86d0');
-INSERT INTO "chain_blocks" VALUES(7,'0x46b53852c8f1b53bbcf5521af4d55f5a6651a9dd023c1089160421d76350fa16');
-INSERT INTO "chain_blocks" VALUES(8,'0x1c98cbc4e8f09afaead7b274115443647c37a55e5fe80dcbc49073ef5a732f5c');
+INSERT INTO "chain_blocks" VALUES(1,'0xd922f320fbb5141547e0e64664589bf5721918444884eae8f55d24ccfbc8acb2');
+INSERT INTO "chain_blocks" VALUES(2,'0x2004f5ef6aaf31f8a9fcbd5999aff3abbb66bbee97879d07b133d41ec25e436e');
+INSERT INTO "chain_blocks" VALUES(3,'0xaa3b5ef6a1e292eebbf8561f720fbcf0d8deb87c3266e12faf1f910b050a1dba');
+INSERT INTO "chain_blocks" VALUES(4,'0x65cbf715fbfbbc7a90a37892c265086dc282ec3dfcc0321d4afd2abbfdb6729a');
+INSERT INTO "chain_blocks" VALUES(5,'0x5316e8dd2f263b94e0e336a2cb55c86fbf6a4480fa2d6912ad2dfc8e2d1fe308');
+INSERT INTO "chain_blocks" VALUES(6,'0xe84c14617f196124e6b1c2859e2114d5e5f73603c317b81589de9a67f6185582');
+INSERT INTO "chain_blocks" VALUES(7,'0xfa0e9868c59e34606d18b8b1fc16fca63fd0deb9dd793b84c1716351a3043bb6');
+INSERT INTO "chain_blocks" VALUES(8,'0x6fe99a62c7b455b46e63711df0a8e581766a04426181295959ed1b44867b4376');
 CREATE TABLE chain_cursor (
 	id BIGINT NOT NULL, 
 	number BIGINT NOT NULL, 
@@ -107,7 +107,7 @@ CREATE TABLE chain_cursor (
 	final_number BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-INSERT INTO "chain_cursor" VALUES(1,8,'0x1c98cbc4e8f09afaead7b274115443647c37a55e5fe80dcbc49073ef5a732f5c','0x46b53852c8f1b53bbcf5521af4d55f5a6651a9dd023c1089160421d76350fa16',1799086153,8);
+INSERT INTO "chain_cursor" VALUES(1,8,'0x6fe99a62c7b455b46e63711df0a8e581766a04426181295959ed1b44867b4376','0xfa0e9868c59e34606d18b8b1fc16fca63fd0deb9dd793b84c1716351a3043bb6',1799100687,8);
 CREATE TABLE chain_documents (
 	kind VARCHAR(20) NOT NULL, 
 	"key" VARCHAR(100) NOT NULL, 
@@ -117,7 +117,7 @@ CREATE TABLE chain_documents (
 	PRIMARY KEY (kind, "key", block)
 );
 INSERT INTO "chain_documents" VALUES('council','',1,2,'{"changed_block":1,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":null,"pay_weights_percent":{}}');
-INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":"0x06a5Ba53927e60874dB8c5B07Dfe230FCB4D0CEE","pay_weights_percent":{}}');
+INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":"0xCcc91A59CE42731d0c342fCCafe927430b5362cA","pay_weights_percent":{}}');
 CREATE TABLE chain_labels (
 	label VARCHAR(20) NOT NULL, 
 	value VARCHAR(100) NOT NULL, 
@@ -146,6 +146,7 @@ CREATE TABLE contacts (
 	certificate_expires_unix_s BIGINT, 
 	jobs JSON NOT NULL, 
 	version VARCHAR(50), 
+	unnamed_sites BIGINT DEFAULT '0' NOT NULL, 
 	PRIMARY KEY (node)
 );
 CREATE TABLE daily_usage (
@@ -190,8 +191,8 @@ CREATE TABLE event_stream (
 	node VARCHAR(42), 
 	facts JSON NOT NULL
 );
-INSERT INTO "event_stream" VALUES(1,1799086154,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
-INSERT INTO "event_stream" VALUES(2,1799086154,'council.helper_named',NULL,NULL,NULL,'{"helper": "0x06a5Ba53927e60874dB8c5B07Dfe230FCB4D0CEE"}');
+INSERT INTO "event_stream" VALUES(1,1799100688,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
+INSERT INTO "event_stream" VALUES(2,1799100688,'council.helper_named',NULL,NULL,NULL,'{"helper": "0xCcc91A59CE42731d0c342fCCafe927430b5362cA"}');
 CREATE TABLE flower_runs (
 	id INTEGER NOT NULL, 
 	task BIGINT NOT NULL, 
@@ -291,7 +292,7 @@ CREATE TABLE round_aggregates (
 	inputs_digest VARCHAR(66) NOT NULL, 
 	digest VARCHAR(66) NOT NULL, 
 	is_announced BOOLEAN NOT NULL, 
-	probe_metric JSON, 
+	voter_metric JSON, 
 	PRIMARY KEY ("key")
 );
 CREATE TABLE rpc_endpoint_health (
@@ -439,23 +440,23 @@ CREATE TABLE worker_lease (
 	expires_unix_s BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-CREATE INDEX ix_audit_log_principal ON audit_log (principal);
 CREATE INDEX ix_audit_log_task ON audit_log (task);
-CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
+CREATE INDEX ix_audit_log_principal ON audit_log (principal);
 CREATE INDEX ix_audit_log_node ON audit_log (node);
+CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
 CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
 CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
 CREATE INDEX ix_grants_token ON grants (token);
-CREATE INDEX ix_chain_documents_replaced ON chain_documents (replaced_block) WHERE replaced_block IS NOT NULL;
 CREATE INDEX ix_chain_documents_block ON chain_documents (block);
+CREATE INDEX ix_chain_documents_replaced ON chain_documents (replaced_block) WHERE replaced_block IS NOT NULL;
 CREATE UNIQUE INDEX ix_chain_documents_current ON chain_documents (kind, "key") WHERE replaced_block IS NULL;
 CREATE INDEX ix_chain_labels_key ON chain_labels (label, "key");
 CREATE INDEX ix_chain_labels_block ON chain_labels (block);
-CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
 CREATE INDEX ix_outbox_round ON outbox (task, round);
-CREATE INDEX ix_outbox_block_number ON outbox (block_number);
-CREATE INDEX ix_outbox_status ON outbox (status);
+CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
 CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
+CREATE INDEX ix_outbox_status ON outbox (status);
+CREATE INDEX ix_outbox_block_number ON outbox (block_number);
 CREATE INDEX ix_transactions_slot ON transactions (sender, nonce);
 CREATE INDEX ix_event_stream_round ON event_stream (task, round);
 CREATE INDEX ix_enrolments_node ON enrolments (node);
