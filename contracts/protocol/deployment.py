@@ -32,13 +32,14 @@ class OtherContractVersionError(InvalidDeploymentError):
 
 
 def find_earlier_version(data: bytes) -> int | None:
-    """Return a deployment file's contract version if it precedes this release's. Raises as `parse` does."""
+    """Return a deployment file's contract version if it precedes this release's, and otherwise None."""
     try:
         Deployment.parse(data)
     except OtherContractVersionError:
-        if (version := int(json.loads(data)["contract_version"])) < CONTRACT_VERSION:
-            return version
-        raise
+        version = int(json.loads(data)["contract_version"])
+        return version if version < CONTRACT_VERSION else None
+    except InvalidDeploymentError:
+        pass  # whoever needs the contracts reports that
     return None
 
 
