@@ -17,7 +17,7 @@ require_packages() {
     [[ $(dpkg-query -W -f '${db:Status-Status}' "$package" 2> /dev/null) == installed ]] || missing+=("$package")
   done
   ((${#missing[@]})) || return 0
-  command -v apt-get > /dev/null || fail "without apt-get, install from a bundle or by hand: see the README"
+  command -v apt-get > /dev/null || fail "without apt-get, install from a bundle or by hand: see docs/how-to/deploy-network.md"
   apt-get update -qq
   apt-get install -y --no-install-recommends "${missing[@]}"
 }
@@ -92,7 +92,7 @@ case "$*" in
     ;;
   *) fail "usage: $0 council | node | hospital | hub [--postgresql] [--builtin-chain]" ;;
 esac
-((EUID == 0)) || fail "only root can write $prefix; the README shows how to install without root"
+((EUID == 0)) || fail "only root can write $prefix; docs/how-to/deploy-network.md shows how to install without root"
 if systemctl is-active --quiet 'collegium-*.service' 2> /dev/null; then
   fail "running services would mix old and new code: first run systemctl stop 'collegium-*'"
 fi

@@ -80,6 +80,10 @@ def init(
         list[str] | None,
         _contract_option("A council member's address, from a browser wallet or `council key`. Repeatable."),
     ] = None,
+    member_key_file: Annotated[
+        Path | None,
+        _contract_option("For a pilot: a council member's key on this machine. It is created if missing."),
+    ] = None,
     threshold: Annotated[
         int | None, _contract_option("Signatures needed for a governance action. Omit it for one member.", 1)
     ] = None,
@@ -112,7 +116,11 @@ def init(
     from collegium.common.system.setup import require_systemd
     from deploy.hub.chain import DeploymentPlan
     from deploy.hub.init import initialise, start_units, validate_plan
+    from orchestrator.cli.council import ensure_member_key
 
+    if member_key_file is not None:
+        member = [*(member or ()), address := ensure_member_key(member_key_file)]
+        print_status(f"{member_key_file} holds the key of the council member {address}")
     if member and len(member) == 1:
         threshold = threshold or 1
     if bool(member) != bool(threshold) or (member and deployment):

@@ -117,12 +117,17 @@ def key(out: OutOption) -> CommandResult:
 
     Never run this on the hub, unless the members trust its operator anyway, as in a pilot.
     """
-    if not out.exists():
-        with translate_file_errors(out):
-            out.parent.mkdir(parents=True, exist_ok=True)
-            atomic_write(out, f"{new_private_key()}\n".encode(), is_private=True)
-    address = derive_address(_read_private_key(out))
+    address = ensure_member_key(out)
     return CommandResult({"address": address}, f"{out} holds the key of {address}")
+
+
+def ensure_member_key(file: Path) -> str:
+    """Create a key file unless it exists, and return its address. Raises `CommandError` if it is invalid."""
+    if not file.exists():
+        with translate_file_errors(file):
+            file.parent.mkdir(parents=True, exist_ok=True)
+            atomic_write(file, f"{new_private_key()}\n".encode(), is_private=True)
+    return derive_address(_read_private_key(file))
 
 
 @app.result_command("draft")

@@ -18,6 +18,8 @@ import pytest
 
 from collegium.common.machine.units import COLLEGIUM_PROGRAM
 from contracts.digests import file_digest
+from contracts.protocol.abi import CONTRACT_VERSION
+from deploy.demo import random_llama
 from tests.deploy.machines import Machine, boot, machines, run_together
 from tests.deploy.pages import Page
 from tests.support.flower_rig import until
@@ -26,10 +28,16 @@ from tests.support.paths import REPOSITORY
 
 pytestmark = pytest.mark.timeout(1500)
 
-PAGE = Page("pilot.md")
+PAGE = Page(
+    "pilot.md",
+    *("Start the hub", "Join as a hospital", "Admit the hospitals and create a task"),
+    *("Approve the task at each hospital", "Get the model"),
+)
+LORA_PAGE = Page("pilot.md", "Fine-tune a language model instead")
 MAINTENANCE_PAGE = Page("backup.md", "A node or a hospital")
 HOSPITALS = ("aurora", "boreas")
-MAX_STEPS = 13
+MAX_COMMANDS = 12
+MODEL = "/srv/random-llama"
 PATIENTS = 1000
 WAIT_S = 600.0
 SERVICES = "collegium-node collegium-server collegium-node-api collegium-hospital collegium-hospital-api"
@@ -54,6 +62,14 @@ def write_records(folder: Path, pilot: Pilot) -> None:
             shutil.copy(
                 name + ".csv", machine.file("/root/sample.csv" if name == "hub" else "/root/stays.csv")
             )
+
+
+def write_notes(machine: Machine, patients: range) -> None:
+    """Give a machine the LoRA variant's records, and a tiny model that needs no download."""
+    rows = (f"P{each},note {each} {'wx'[each % 2] * 8},{'ab'[each % 2]}\n" for each in patients)
+    machine.file("/root/notes.csv").write_text("".join(["patient_id,text,label\n", *rows]))
+    random_llama.write(machine.file(MODEL))
+    machine.run(f"chmod -R a+rX {MODEL}")
 
 
 def at_both(pilot: Pilot, job: Callable[[Machine], object]) -> None:
@@ -98,10 +114,10 @@ def pilot(namespaces: None, tmp_path_factory: pytest.TempPathFactory) -> Iterato
         yield created
 
 
-def test_each_hospital_gets_the_model_in_13_steps(pilot: Pilot) -> None:
+def run_pilot(pilot: Pilot, variant: Page) -> None:
+    """Follow the guide, with the task and its approval from `variant`."""
     hub, checks = pilot["hub"], {}
-    (admin,) = re.findall("0x[0-9a-fA-F]{40}", hub.follow(PAGE["council key"]))
-    hub.follow(PAGE["hub"], ADMIN=admin)
+    (admin,) = re.findall("council member (0x[0-9a-fA-F]{40})", hub.follow(PAGE["hub"]))
 
     def join(machine: Machine) -> None:
         name = next(name for name in HOSPITALS if pilot[name] is machine)
@@ -109,34 +125,69 @@ def test_each_hospital_gets_the_model_in_13_steps(pilot: Pilot) -> None:
         output = machine.follow(PAGE["join"].replace("aurora", name))
         assert admin in output
         ((number, check),) = re.findall(r"enrolment (\d+)\D*((?:\d{5} ){5}\d{5})", output)
-        checks[f"CHECK_{number}"] = check
+        checks[int(number)] = check
 
     at_both(pilot, join)
-    output = hub.follow(PAGE["approve the enrolments"], **checks) + hub.follow(PAGE["task"])
+    first, second = sorted(checks)
+    approval = PAGE["approve the enrolments"].replace(" 1 2 ", f" {first} {second} ")
+    output = hub.follow(approval, CHECK_1=checks[first], CHECK_2=checks[second])
+    output += hub.follow(variant["task"], MODEL=MODEL)
     digests = re.findall("council sign (0x[0-9a-f]{64})", output)
     hub.follow(PAGE["council signs"], typed="yes\n" * 3, DIGESTS=" ".join(digests))
 
-    def approve(machine: Machine) -> None:
-        wait_for(machine, "tasks", '.items[0].state == "offered"')
-        machine.follow(PAGE["hospital approves"], typed="yes\n")
+    def approve(machine: Machine) -> str:
+        tasks = wait_for(machine, "tasks", 'any(.items[]; .state == "offered")')["items"]
+        machine.follow(variant["hospital approves"], typed="yes\n")
+        return next(str(each["spec_digest"]) for each in tasks if each["state"] == "offered")
 
-    at_both(pilot, approve)
-
-    def fetch(machine: Machine) -> None:
-        (task,) = wait_for(machine, "tasks", '.items[0].state == "finished"')["items"]
+    def take_part(machine: Machine) -> None:
+        delivered = wait_for(machine, f"tasks/{approve(machine)}/model", ".digest")
         machine.follow(PAGE["fetch"])
-        delivered = wait_for(machine, f"tasks/{task['spec_digest']}/model", ".digest")
         assert file_digest(machine.file("/root/model/adapter.safetensors")) == delivered["digest"]
 
-    at_both(pilot, fetch)
-    assert PAGE.not_run == set()
-    assert PAGE.commands_run <= MAX_STEPS
+    at_both(pilot, take_part)
     (latest,) = (model for model in run_json(hub, "api list_models")["items"] if model["is_latest"])
     for name in HOSPITALS:
         assert file_digest(pilot[name].file("/root/model/adapter.safetensors")) == latest["digest"]
-        (dataset,) = run_json(pilot[name], "hospital dataset")["items"]
-        assert (dataset["patients"], dataset["privacy_waived"]) == (PATIENTS, False)
+        datasets = run_json(pilot[name], "hospital dataset")["items"]
+        assert {(each["patients"], each["privacy_waived"]) for each in datasets} == {(PATIENTS, False)}
+
+
+def test_each_hospital_gets_the_model_in_12_commands(pilot: Pilot) -> None:
+    run_pilot(pilot, PAGE)
+    assert PAGE.not_run == set()
+    assert PAGE.commands_run <= MAX_COMMANDS
     pilot["aurora"].run("collegium predict ~/model ~/stays.csv")
+
+
+def test_upgraded_machines_train_lora_under_new_contracts(pilot: Pilot) -> None:
+    """Their deployment files claim an earlier version, and the new task has the number 1 again."""
+    backdate = f"sed -i '/contract_version/s/{CONTRACT_VERSION}/{CONTRACT_VERSION - 1}/'"
+    pilot["hub"].run(f"""
+        collegium hub stop
+        {backdate} /etc/collegium/deployment.json
+        collegium hub upgrade
+        systemctl daemon-reload
+        rm ~/*.invite
+    """)
+
+    def upgrade(machine: Machine) -> None:
+        stop_services(machine)
+        machine.run(f"""
+            {backdate} /var/lib/collegium-node/deployment.json
+            collegium node upgrade
+            collegium hospital upgrade
+            systemctl daemon-reload
+            rm -r ~/model
+            collegium hospital init --model {MODEL}
+        """)
+
+    for number, machine in enumerate(pilot.values()):
+        write_notes(machine, range(number * PATIENTS, (number + 1) * PATIENTS))
+    at_both(pilot, upgrade)
+    run_pilot(pilot, LORA_PAGE)
+    for name in HOSPITALS:
+        assert len(run_json(pilot[name], "hospital budget")["tasks"]) == 2
 
 
 def test_single_hospital_is_one_service_of_three_users(pilot: Pilot) -> None:
