@@ -131,7 +131,9 @@ def run_pilot(pilot: Pilot, variant: Page) -> None:
     first, second = sorted(checks)
     approval = PAGE["approve the enrolments"].replace(" 1 2 ", f" {first} {second} ")
     output = hub.follow(approval, CHECK_1=checks[first], CHECK_2=checks[second])
-    output += hub.follow(variant["task"], MODEL=MODEL)
+    # One variant suffices to show several rounds.
+    task = variant["task"] if variant is PAGE else variant["task"].replace("--rounds 3", "--rounds 1")
+    output += hub.follow(task, MODEL=MODEL)
     digests = re.findall("council sign (0x[0-9a-f]{64})", output)
     hub.follow(PAGE["council signs"], typed="yes\n" * 3, DIGESTS=" ".join(digests))
 
