@@ -190,6 +190,9 @@ def test_upgraded_machines_train_lora_under_new_contracts(pilot: Pilot) -> None:
     run_pilot(pilot, LORA_PAGE)
     for name in HOSPITALS:
         assert len(run_json(pilot[name], "hospital budget")["tasks"]) == 2
+        tasks = wait_for(pilot[name], "tasks", '[.items[].state] == ["finished", "finished"]')["items"]
+        (retired,) = (each["spec_digest"] for each in tasks if each["task"] is None)
+        pilot[name].run(f"collegium hospital refuse {retired}")
 
 
 def test_single_hospital_is_one_service_of_three_users(pilot: Pilot) -> None:

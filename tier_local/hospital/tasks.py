@@ -71,7 +71,9 @@ class InboxView:
     def summarize(self, digest: str, spec: TaskSpec | None) -> HospitalTask:
         """Describe a task. The hospital's own part is up to date even if the site is not running."""
         offer = self.inbox.offers.get(digest)
-        is_over, round_number = (offer.is_over, offer.round) if offer else (False, 0)
+        arrival_unix_s = find_arrival_unix_s(self.site.state_folder, digest)
+        # The network no longer lists the tasks of retired contracts.
+        is_over, round_number = (offer.is_over, offer.round) if offer else (arrival_unix_s is not None, 0)
         if spec is not None and not is_over:
             found = assess_task(self.site, self.policy, spec, offer)
         else:
@@ -97,7 +99,7 @@ class InboxView:
             spec_digest=digest,
             state=part.state,
             round=round_number if part.state == "in_round" else None,
-            delivered_unix_s=None if is_awaited else find_arrival_unix_s(self.site.state_folder, digest),
+            delivered_unix_s=None if is_awaited else arrival_unix_s,
             waits=self._list_waits(offer, own) if offer else [],
             parts=[part],
             is_feasibility=offer is not None and offer.task is None,
