@@ -125,7 +125,8 @@ def test_task_completes_despite_network_partitions(run: Run) -> None:
         complaints = {name: run.count_in_log(name, CONNECTION_FAILED) for name in NETWORKS}
         hosts.cut(HUB)
     report = run.wait_for_report(NORTH, 1)
-    assert (report["sites"], report["sites_left_out"]) == (1, {HOSPITAL: "no reply"})
+    assert report["sites"] == 1
+    assert HOSPITAL not in json.dumps(report)
     assert run.read_round(1).phase is Phase.COMMITTING
 
     hosts.heal(victim)
@@ -136,7 +137,7 @@ def test_task_completes_despite_network_partitions(run: Run) -> None:
     run.until(lambda: hosts.has_caught_up(victim) and run.has_all_hospitals(NORTH), f"{victim} to be back")
     hosts.heal(HUB)
     report = run.wait_for_report(NORTH, 2)
-    assert (report["sites"], report["sites_left_out"]) == (2, {})
+    assert report["sites"] == 2
 
     first, _ = run.consortium.follow_rounds(TASK)
     assert first.phase is Phase.FINAL

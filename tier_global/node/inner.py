@@ -4,6 +4,7 @@
 The backend is loaded by name, because the tiers do not import each other.
 """
 
+import json
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing
@@ -184,7 +185,7 @@ def write_training_result(result: TrainingResult, out: Path) -> None:
 
 
 def read_training_result(out: Path) -> TrainingResult:
-    """Read the files that ``InnerBackend.train`` wrote to ``out``.
+    """Read the files that ``InnerBackend.train`` wrote to ``out``, without the names of hospitals.
 
     Raises:
         InnerJobError: A file is missing, or the report is malformed.
@@ -202,4 +203,7 @@ def read_training_result(out: Path) -> TrainingResult:
         counts = _ReportedCounts.model_validate_json(report)
     except ValueError as error:
         raise InnerJobError("the inner job's report is malformed") from error
+    # Every network can read the report, and a hospital may keep its name and state from them.
+    if (fields := json.loads(report)).pop("sites_left_out", None) is not None:
+        report = json.dumps(fields, ensure_ascii=False, separators=(",", ":")).encode()
     return TrainingResult(adapter, report, counts.records)

@@ -80,7 +80,7 @@ class TaskSummary:
         if self.policy.share_status:
             status = f"the hub's admins and auditors see {status}, unless your policy turns share_status off"
         else:
-            status = f"only your network sees {status}"
+            status = f"only your network sees {status}, but the hub sees the network's own"
         if not (results := [name for name, is_sent in candidates.items() if is_sent]):
             return f"Nothing that is computed from your records leaves the hospital; {status}."
         server = "your network's server"

@@ -1,5 +1,6 @@
 """A node with its built-in inner tier: loading, errors, and sandboxed status queries."""
 
+import json
 import os
 import queue
 import signal
@@ -35,6 +36,7 @@ from tier_global.errors import InnerJobError, InnerJobRefusedError, SetupError
 from tier_global.node.config import NodeConfig
 from tier_global.node.decisions import Decisions
 from tier_global.node.factory import build_inner_process, load_inner_backend
+from tier_global.node.inner import TrainingResult, read_training_result, write_training_result
 from tier_global.node.lifecycle import TrackedTask
 
 
@@ -144,3 +146,9 @@ def test_a_task_is_signed_during_a_count_and_another_tasks_dry_run(
     (config.state_folder / "go").touch()
     assert signed.get(timeout=120) == 1
     until(lambda: tracker.failed == {spec.digest}, 60, "the count to fail")
+
+
+def test_a_proposals_report_names_no_hospital(tmp_path: Path) -> None:
+    report = {"sites": 1, "records": 40, "sites_left_out": {"north": "failed"}}
+    write_training_result(TrainingResult(b"adapter", json.dumps(report).encode()), tmp_path)
+    assert json.loads(read_training_result(tmp_path).report) == {"sites": 1, "records": 40}
