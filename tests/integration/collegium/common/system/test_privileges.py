@@ -349,7 +349,7 @@ def test_backup_contains_only_files_the_hub_user_can_read(root_folder: Path) -> 
         backup._read_keys(settings, config)
     link(make(root_folder / "users" / digest[2:4], USER) / digest[2:], root_folder / "secret")
     with pytest.raises(PermissionError):
-        list(backup._read_as(find_service_user(settings), open_artifacts(settings), digest))
+        list(backup.read_artifact(find_service_user(settings), open_artifacts(settings), digest))
 
     with (
         switch_to_owner(root_folder / "users"),
