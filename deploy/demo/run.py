@@ -65,6 +65,7 @@ def run_demo(profile: Profile, options: DemoOptions, deployment: LocalDeployment
         run = train(write_bundled_data(profile, options, layout), layout.data, policy=POLICY)
     else:
         task, limit = draft_trial(options.data, profile, options)
+        print_status(f"Using at most {limit:,} records of {options.data.name}, and {_STEPS} steps per round.")
         run = train(
             task,
             options.data,
