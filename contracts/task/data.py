@@ -175,7 +175,7 @@ class ChatData(_LanguageData):
     multi_label: bool = False
     """Whether a completion is a set of labels, separated by semicolons. Evaluation then reports F1."""
     json_schema: dict[str, JsonValue] | None = Field(None, exclude_if=lambda schema: schema is None)
-    """The JSON Schema of each record's last completion. Evaluation then compares values instead of text."""
+    """The JSON Schema of every completion. Evaluation then compares values instead of text."""
     labels: ClassVar[None] = None
 
     @property

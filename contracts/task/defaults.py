@@ -47,14 +47,20 @@ def get_setting(settings: DraftSettings, path: str, default: Any = None) -> Any:
     return value
 
 
-def merge_settings(base: DraftSettings, changes: DraftSettings) -> dict[str, Any]:
-    """Return ``base`` with ``changes`` applied, table by table. None removes a key."""
+def merge_settings(base: DraftSettings, changes: DraftSettings, *, is_schema: bool = False) -> dict[str, Any]:
+    """Return ``base`` with ``changes`` applied, table by table.
+
+    None removes a key, except in a JSON Schema's ``const`` and ``default``, which hold any JSON value.
+    """
     merged = dict(base)
     for key, value in changes.items():
-        if value is None:
+        if is_schema and key in ("const", "default"):
+            merged[key] = value
+        elif value is None:
             merged.pop(key, None)
         elif isinstance(value, Mapping):
-            merged[key] = merge_settings(base[key] if isinstance(base.get(key), Mapping) else {}, value)
+            table = base[key] if isinstance(base.get(key), Mapping) else {}
+            merged[key] = merge_settings(table, value, is_schema=is_schema or key == "json_schema")
         else:
             merged[key] = value
     return merged

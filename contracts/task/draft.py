@@ -47,6 +47,8 @@ _DECIMALS = {
 }
 _OPTIONAL_KEYS = ("training.epochs", "training.micro_batch_size", "data.max_vote_examples")
 """TOML has no null, so ``false`` turns these recommendations off."""
+_SCHEMA_KEY = "data.json_schema"
+"""May also be JSON in a string, which is how TOML holds a schema with a null."""
 # Two tensors, because aggregation in the `updates` space needs both LoRA factors.
 _PLACEHOLDER_TENSORS = [{"name": f"stand-in.lora_{x}.weight", "dtype": "F32", "shape": [1, 1]} for x in "AB"]
 
@@ -206,6 +208,8 @@ class Draft(BaseModel):
     def to_toml(self) -> str:
         """Format the draft as commented TOML."""
         settings = self.settings
+        if (schema := get_setting(settings, _SCHEMA_KEY)) and _has_null(schema):
+            _put(settings, _SCHEMA_KEY, json.dumps(schema, ensure_ascii=False))
         ordered = {key: settings[key] for key in (*_ORDER, *settings) if key in settings}
         notice = [f"# {self.notice}"] if self.notice else []
         return "\n".join([_HEADER, *notice, *_format_table(ordered, "")]) + "\n"
@@ -229,6 +233,9 @@ def _abbreviate(settings: DraftSettings) -> dict[str, Any]:
             _take(draft, old)
 
     # An invalid value stays where it is, so that the spec's validation reports it.
+    if isinstance(schema := get_setting(draft, _SCHEMA_KEY), str):
+        with suppress(ValueError, RecursionError):
+            _put(draft, _SCHEMA_KEY, json.loads(schema))
     with suppress(ValidationError):
         rename("base_model.source", "model", lambda source: str(TypeAdapter(Source).validate_python(source)))
     rename("training.schedule.rounds", "rounds")
@@ -272,6 +279,11 @@ def _list_paths(settings: DraftSettings, prefix: str = "") -> Iterator[str]:
     for key, value in settings.items():
         is_table = value and isinstance(value, Mapping)
         yield from _list_paths(value, f"{prefix}{key}.") if is_table else [prefix + key]
+
+
+def _has_null(value: object) -> bool:
+    parts = value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
+    return value is None or any(map(_has_null, parts))
 
 
 def _format_table(table: DraftSettings, prefix: str) -> Iterator[str]:

@@ -79,6 +79,10 @@ class BinaryText(str):
     """The value of a binary column, which may be text or a file. Invalid UTF-8 is kept as surrogates."""
 
 
+class Struct(dict[str, Any]):
+    """An object from an Arrow table. It has the keys of all other rows too, with None for those it lacks."""
+
+
 @dataclass(frozen=True)
 class Row:
     """One row of a data file.
@@ -498,11 +502,14 @@ def _table_rows(path: Path, file_format: FileFormat) -> Iterator[Row]:
     number = 0
     try:
         for batch in _batches(path, file_format):
-            for fields in batch.to_pylist():
+            for fields in batch.to_pylist(maps_as_pydicts="strict"):
                 number += 1
-                yield Row(number, _decode_bytes(fields))
+                yield Row(number, _decode_bytes(fields, Struct))
     except pyarrow.ArrowException as error:
         raise InvalidInputError(f"{path} is damaged or truncated") from error
+    except KeyError:
+        # The cause would quote the key.
+        raise InvalidInputError(f"{path} has a map that repeats a key; remove that row or column") from None
     except (OverflowError, ValueError) as error:
         # Databases store "never" as a timestamp outside the range of Python's datetime.
         raise InvalidInputError(
@@ -559,13 +566,15 @@ def _arrow_batches(file: "pyarrow.NativeFile") -> "Iterator[pyarrow.RecordBatch]
     yield from map(batches.get_batch, range(batches.num_record_batches))
 
 
-def _decode_bytes(value: Any) -> Any:
+def _decode_bytes(value: Any, object_type: type[dict[str, Any]] = dict) -> Any:
     """Recursively decode bytes, which is how Arrow returns text in a binary column."""
     match value:
         case bytes() | memoryview():
             return BinaryText(bytes(value).decode(errors="surrogateescape"))
         case list():
-            return [_decode_bytes(part) for part in value]
+            return [_decode_bytes(part, object_type) for part in value]
         case dict():
-            return {name: _decode_bytes(part) for name, part in value.items()}
+            return object_type(
+                {str(_decode_bytes(name)): _decode_bytes(part, object_type) for name, part in value.items()}
+            )
     return value

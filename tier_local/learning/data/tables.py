@@ -11,7 +11,7 @@ from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.cells import parse_category
 from tier_local.learning.data.layout import Header, get_nested
 from tier_local.learning.data.records import InvalidRecordError
-from tier_local.learning.data.row_files import Row, RowFile, parse_object
+from tier_local.learning.data.row_files import Row, RowFile, Struct, parse_object
 
 DataSource = str | os.PathLike[str] | Iterable[Any]
 """A path, several paths, a DataFrame, a Dataset, or rows as dicts."""
@@ -82,7 +82,10 @@ def open_tables(data: DataSource) -> list[RowFile]:
     if all(isinstance(item, str | os.PathLike | RowFile) for item in items):
         return [item if isinstance(item, RowFile) else RowFile.detect(Path(item)) for item in items]
     features = getattr(data, "features", None)
-    rows = [Row(number, parse_object(_to_cell(item, features))) for number, item in enumerate(items, 1)]
+    # A DataFrame's objects may have come from Parquet.
+    object_type: type[dict[str, Any]] = Struct if hasattr(data, "features") or hasattr(data, "iloc") else dict
+    cells = (_to_cell(item, features, object_type) for item in items)
+    rows = [Row(number, parse_object(each)) for number, each in enumerate(cells, 1)]
     return [MemoryTable(Path(f"the {type(data).__name__}"), "in memory", content=rows)]
 
 
@@ -106,15 +109,17 @@ def _list_frame_rows(frame: Any) -> list[Any]:
     return list(frame.astype(object).where(frame.notna(), None).to_dict("records"))
 
 
-def _to_cell(value: Any, feature: Any) -> Any:
+def _to_cell(value: Any, feature: Any, object_type: type[dict[str, Any]]) -> Any:
     """Convert a value to what a file would hold. `feature` is its type, if it comes from a Dataset."""
     if hasattr(value, "tolist"):
         value = value.tolist()
     if isinstance(value, Mapping):
         features = feature if isinstance(feature, Mapping) else {}
-        return {str(name): _to_cell(part, features.get(name)) for name, part in value.items()}
+        return object_type(
+            {str(name): _to_cell(part, features.get(name), object_type) for name, part in value.items()}
+        )
     if isinstance(value, list | tuple):
-        return [_to_cell(part, getattr(feature, "feature", None)) for part in value]
+        return [_to_cell(part, getattr(feature, "feature", None), object_type) for part in value]
     if isinstance(value, int) and hasattr(feature, "int2str"):
         # A ClassLabel, in which -1 means unlabelled.
         return feature.int2str(value) if value >= 0 else None

@@ -228,7 +228,7 @@ def _check_validation(trial: _Trial) -> str | None:
         trial.learner.model, trial.trained, examples, _ignore, generate=True, separately=False
     )
     declared = {LOG_ODDS} if predicts_risk(kind.data) else set(kind.list_scores())
-    # A language model completes only the records that need no windows.
+    # A language model completes only the records whose prompt fits and whose reference is whole.
     if (missing := declared.difference(*scores)) and not kind.data.tags.learns_free_text:
         return f"`score` must return {min(missing)}; use NaN where it is undefined"
     if any(each.get(name, 0) < 0 for each in scores for name in declared - {LOG_ODDS, LOSS}):

@@ -40,6 +40,12 @@ def test_only_a_private_task_limits_micro_batches(tokens: int, size: int) -> Non
     assert [each.training.micro_batch_size for each in specs] == [None, size]
 
 
+def test_a_schema_keeps_its_nulls() -> None:
+    schema = {"properties": {"a": {"enum": [1, None]}, "b": {"const": None}}}
+    text = CHAT.update({"data": {"json_schema": schema}}).to_toml()
+    assert Draft.parse(tomllib.loads(text)).to_spec().data.json_schema == schema
+
+
 @pytest.mark.parametrize("draft", [CHAT, PRIVATE, CLIPPED, CHAT.update({"min_improvement": 0.0014})])
 def test_neither_a_file_nor_a_spec_loses_a_setting(draft: Draft) -> None:
     spec = draft.to_spec()

@@ -109,7 +109,7 @@ def resolve_roles(columns: Mapping[str, str]) -> dict[str, tuple[str, ...]]:
 
 
 def detect_columns(
-    file: RowFile, named: Columns, *, with_target: bool = True
+    file: RowFile, named: Columns, *, with_target: bool = True, multi_label: bool | None = None
 ) -> tuple[Columns, tuple[str, ...]]:
     """Work out from their names which of a file's columns hold the prompt, the completion and so on.
 
@@ -119,6 +119,8 @@ def detect_columns(
         file: The data file.
         named: Columns that the user assigned; they override detection.
         with_target: Whether the file must have completions.
+        multi_label: Whether the lists in a column `label` are sets of labels. By default, they are if all
+            hold only texts, and none repeats one.
 
     Returns:
         The column names by role (a key of `COLUMN_ALIASES`), and the names of the unused columns.
@@ -136,6 +138,8 @@ def detect_columns(
     finder.use_named(file.path, named, optional=() if with_target else _TARGET_ROLES)
     finder.find()
     columns = _refine_by_values({role: names for role, names in finder.columns.items() if names}, named, rows)
+    if "completion" not in named and _has_label_sets(file, columns, rows, multi_label):
+        columns = {"labels" if role == "completion" else role: names for role, names in columns.items()}
     if with_target:
         _refuse_unsupported_data(file, columns, named)
     is_known = any(roles <= columns.keys() for roles in _COMPLETE_ROLES)
@@ -333,6 +337,21 @@ def _refuse_media(file: RowFile, columns: Columns) -> None:
                 )
 
 
+def _has_label_sets(
+    file: RowFile, columns: Columns, first: Sequence[Mapping[str, Any]], multi_label: bool | None
+) -> bool:
+    def find_lists(rows: Iterable[Mapping[str, Any]]) -> Iterator[list[Any]]:
+        return (cell for row in rows for name in names if isinstance(cell := row.get(name), list))
+
+    names = columns.get("completion", ())
+    if not names or simplify_name(names[0]) != "label" or next(find_lists(first), None) is None:
+        return False
+    if multi_label is not None:
+        return multi_label
+    lists = find_lists(row.fields for row in file.rows() if isinstance(row.fields, Mapping))
+    return all(len({item for item in each if isinstance(item, str)}) == len(each) for each in lists)
+
+
 def _refine_by_values(found: Columns, named: Columns, rows: Sequence[Mapping[str, Any]]) -> Columns:
     """Correct the roles that a column's name suggests but its values contradict."""
 
@@ -343,8 +362,6 @@ def _refine_by_values(found: Columns, named: Columns, rows: Sequence[Mapping[str
     # FHIR's `context` is an encounter.
     if "context" not in named and has_type("context", Mapping) and "resourceType" in rows[0]:
         del columns["context"]
-    if "completion" not in named and names.get("completion") == "label" and has_type("completion", list):
-        columns["labels"] = columns.pop("completion")
     # With any other column, the user may have meant that one as the completion.
     only = {"patient", *found.get("prompt", ()), *found.get("patient", ())}
     is_text = (

@@ -1,16 +1,19 @@
 """Completions that are JSON values: their canonical form, their schema, and their metrics.
 
 Metrics compare facts. A fact is a path of keys with the value at its end. Each item of a list is one fact, so
-an entity counts only if all of it is right. A null or an empty list states no fact.
+an entity counts only if all of it is right. A null or an empty list states no fact, so a null member
+scores like a missing one.
 """
 
 import json
 import re
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
-from functools import lru_cache
+from contextlib import suppress
+from functools import lru_cache, reduce
 from statistics import fmean
 from typing import Any, NoReturn
+from urllib.parse import unquote
 
 import jsonschema_rs
 import rfc8785
@@ -19,8 +22,10 @@ from contracts.task.data import EXTRACTION_METRICS
 from contracts.validation.statistics import JSON_FIELD_PATTERN, MAX_JSON_FIELDS
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.cells import parse_cell
-from tier_local.learning.data.disclosure import Tally
+from tier_local.learning.data.disclosure import MIN_PATIENTS, Tally
 from tier_local.learning.data.records import InvalidRecordError
+from tier_local.learning.data.row_files import Struct
+from tier_local.learning.kinds.fields import convert_to_json
 from tier_local.learning.kinds.language.chat_templates import join_reasoning, split_reasoning
 
 _TYPES = {dict: "object", list: "array", str: "string", bool: "boolean", int: "number", float: "number"}
@@ -47,7 +52,7 @@ def parse_structure(content: str) -> dict[str, Any] | list[Any] | None:
     if not (response := split_reasoning(content)[1]).startswith(("{", "[")):
         return None
     try:
-        value = json.loads(format_json(parse_cell(response)))
+        value = json.loads(format_json(_parse_response(response)))
     except InvalidRecordError:
         return None
     return value if isinstance(value, dict | list) else None
@@ -68,13 +73,41 @@ class Extraction:
             )
         except (ValueError, jsonschema_rs.ReferencingError) as error:
             raise InvalidInputError(f"data/json_schema: {str(error).splitlines()[0]}") from None
-        names = (name for name in schema.get("properties", ()) if re.fullmatch(JSON_FIELD_PATTERN, name))
+        self._schema = schema
+        top = self._expand([schema])
+        self._is_list = not any("properties" in each for each in top)
+        """Whether the fields are those of a list's items."""
+        objects = self._expand(each.get("items") for each in top) if self._is_list else top
+        keys = {key for each in objects for key in each.get("properties", ())}
+        names = (key for key in keys if re.fullmatch(JSON_FIELD_PATTERN, key))
         self._fields = sorted(names)[:MAX_JSON_FIELDS]
         self.field_metrics = [f"{field}.{name}" for field in self._fields for name in _FACT_METRICS]
         self.allows_null = self._validator.is_valid(None)
         """Whether a null in the completion's column is the value `null`, and not a missing completion."""
         # Every resample of a test set scores the same pairs again.
         self.score = lru_cache(maxsize=1 << 16)(self._score)
+
+    def format_cell(self, cell: Any) -> str:
+        """Return the canonical text of an object or a list. Raises `InvalidRecordError`.
+
+        A null in a `Struct` is left out unless the schema requires it: its key may be another patient's.
+        """
+
+        def convert(value: Any, schemas: Iterable[Any]) -> Any:
+            if not isinstance(value, Mapping | list):
+                # Parquet has dates and decimals.
+                return value if isinstance(value, str) else convert_to_json(value)
+            own = self._expand(schemas)
+            if isinstance(value, list):
+                return [convert(item, [each.get("items") for each in own]) for item in value]
+            required = {key for each in own for key in each.get("required", ())}
+            return {
+                key: convert(part, [each.get("properties", {}).get(key) for each in own])
+                for key, part in value.items()
+                if part is not None or key in required or not isinstance(value, Struct)
+            }
+
+        return format_json(convert(cell, [self._schema]))
 
     def normalize(self, content: str) -> str:
         """Return an assistant's message with its response in the canonical form.
@@ -83,30 +116,52 @@ class Extraction:
             InvalidRecordError: The response does not fit the schema. The message quotes only the schema.
         """
         reasoning, response = split_reasoning(content)
-        text = format_json(parse_cell(response))
+        value = _parse_response(response)
+        text = format_json(value)
         if error := next(self._validator.iter_errors(json.loads(text)), None):
-            rule = "/".join(map(str, error.schema_path))
-            raise InvalidRecordError("completion", f"does not fit the task's json_schema at /{rule}")
+            # A code such as 428.0 is a text if the schema wants one.
+            text = format_json(response)
+            if isinstance(value, dict | list) or not self._validator.is_valid(response):
+                rule = "/".join(map(str, error.schema_path))
+                raise InvalidRecordError("completion", f"does not fit the task's json_schema at /{rule}")
         return join_reasoning(reasoning, text) if reasoning else text
 
+    def _expand(self, schemas: Iterable[Any]) -> list[Mapping[str, Any]]:
+        """Return the schemas, and all that they include through `$ref`, `allOf`, `anyOf` and `oneOf`."""
+        found, pending = dict[int, Mapping[str, Any]](), list(schemas)
+        while pending:
+            if isinstance(schema := pending.pop(), Mapping) and id(schema) not in found:
+                found[id(schema)] = schema
+                pending += (each for key in ("allOf", "anyOf", "oneOf") for each in schema.get(key, ()))
+                start, *path = unquote(schema.get("$ref", "")).split("/")
+                if start == "#":
+                    pending.append(reduce(_get_member, path, self._schema))
+        return list(found.values())
+
     def _score(self, completion: str, reference: str) -> dict[str, float]:
-        """Return one record's `EXTRACTION_METRICS`, and those that are defined for each top-level field.
+        """Return one record's `EXTRACTION_METRICS`, and those that are defined for each field.
 
         `dose.precision` needs a dose in the completion, `dose.recall` one in the reference, and `dose.f1`
         either. So the many records that rightly lack a field do not flatter it.
         """
-        text, expected_text = _read_output(completion), _read_output(reference)
-        found, expected = _count_facts(text), _count_facts(expected_text)
+        texts = _read_output(completion), _read_output(reference)
+        found, expected = (text and json.loads(text, object_hook=_drop_nulls) for text in texts)
         scores = dict.fromkeys(EXTRACTION_METRICS, 0.0)
-        if text is not None:
+        if texts[0] is not None:
             # Finding no fact where there is none is right.
-            scores |= _compare(found, expected) or dict.fromkeys(_FACT_METRICS, 1.0)
-            scores["valid_json"] = float(self._validator.is_valid(json.loads(text)))
-            scores["exact_match"] = float(text == expected_text)
+            scores |= _compare(_count_facts(found), _count_facts(expected)) or dict.fromkeys(
+                _FACT_METRICS, 1.0
+            )
+            scores["valid_json"] = float(self._validator.is_valid(json.loads(texts[0])))
+            scores["exact_match"] = float(None not in texts and json.dumps(found) == json.dumps(expected))
         for field in self._fields:
-            own = _compare(_select(found, field), _select(expected, field))
+            own = _compare(self._count_field(found, field), self._count_field(expected, field))
             scores |= {f"{field}.{name}": value for name, value in own.items()}
         return scores
+
+    def _count_field(self, value: Any, field: str) -> _Facts:
+        objects = value if self._is_list and isinstance(value, list) else [value]
+        return sum((_count_facts(each.get(field)) for each in objects if isinstance(each, dict)), Counter())
 
 
 def average_scores(scores: Sequence[Mapping[str, float]], names: Iterable[str]) -> dict[str, float]:
@@ -125,9 +180,12 @@ def average_scores(scores: Sequence[Mapping[str, float]], names: Iterable[str]) 
 def propose_schema(values: Sequence[tuple[Any, Hashable]], depth: int = 0) -> dict[str, Any]:
     """Return a JSON Schema for values, each with its patient. It copies keys and types, but no value.
 
-    A key, a type and a key's absence each count only if enough patients share it.
+    A key, a type and a key's absence each count only if enough patients share it. A key counts only where it
+    has a value, because a table gives every row the keys of all others.
     """
     types = Tally((_TYPES.get(type(value), "null"), patient) for value, patient in values).find_shared()
+    # Alone, it would refuse the values, which are too few or too varied to name their type.
+    types = set() if types == {"null"} else types
     schema: dict[str, Any] = {"type": min(types) if len(types) == 1 else sorted(types)} if types else {}
     if depth == _MAX_PROPOSED_DEPTH:
         return schema
@@ -139,27 +197,68 @@ def propose_schema(values: Sequence[tuple[Any, Hashable]], depth: int = 0) -> di
     for value, patient in objects:
         for key, part in value.items():
             by_key[key].append((part, patient))
-    if keys := sorted(Tally((key, patient) for key in by_key for _, patient in by_key[key]).find_shared()):
+    filled = Tally((key, patient) for key in by_key for part, patient in by_key[key] if part is not None)
+    if keys := sorted(filled.find_shared()):
         absent = Tally((key, patient) for value, patient in objects for key in keys if key not in value)
         schema["properties"] = {key: propose_schema(by_key[key], depth + 1) for key in keys}
         schema["required"] = sorted(set(keys) - absent.find_shared())
     return schema
 
 
+def count_null_keys(values: Sequence[tuple[Any, Hashable]]) -> int:
+    """Count the keys, at any depth, that many patients have only because of their nulls."""
+
+    def walk(value: Any) -> Iterator[tuple[str, Any]]:
+        if isinstance(value, dict):
+            yield from value.items()
+        for part in value.values() if isinstance(value, dict) else value if isinstance(value, list) else ():
+            yield from walk(part)
+
+    members = [(key, part, patient) for value, patient in values for key, part in walk(value)]
+    present = Tally((key, patient) for key, _, patient in members).count_patients()
+    filled = Tally((key, patient) for key, part, patient in members if part is not None).count_patients()
+    return sum(filled[key] < MIN_PATIENTS <= count for key, count in present.items())
+
+
 def _refuse_reference(uri: str) -> NoReturn:
     raise ValueError("a schema must hold all of its definitions")
 
 
+def _get_member(schema: Any, token: str) -> Any:
+    """Follow one step of a JSON Pointer."""
+    return schema.get(token.replace("~1", "/").replace("~0", "~")) if isinstance(schema, Mapping) else None
+
+
+def _build_object(members: list[tuple[str, Any]]) -> dict[str, Any]:
+    if len(value := dict(members)) < len(members):
+        raise InvalidRecordError("completion", "an object repeats a key")
+    return value
+
+
+def _parse_response(response: str) -> Any:
+    """Parse a record's response like any cell, but raise `InvalidRecordError` for a repeated key."""
+    try:
+        return json.loads(response, object_pairs_hook=_build_object)
+    except InvalidRecordError:
+        raise
+    except (ValueError, RecursionError):
+        return parse_cell(response)
+
+
 def _read_output(content: str) -> str | None:
     """Return the canonical text of a model's response, or None unless that is strict JSON."""
-    try:
-        # Some generation prompts open the reasoning, so that a completion only closes it.
-        return format_json(json.loads(content.rpartition("</think>")[2]))
-    except (ValueError, RecursionError, InvalidRecordError):
-        return None
+    # Some generation prompts open the reasoning, so that a completion only closes it.
+    for response in (content, content.partition("</think>")[2]):
+        with suppress(ValueError, RecursionError, InvalidRecordError):
+            return format_json(json.loads(response, object_pairs_hook=_build_object))
+    return None
 
 
-def _count_facts(text: str | None) -> _Facts:
+def _drop_nulls(members: dict[str, Any]) -> dict[str, Any]:
+    return {key: part for key, part in members.items() if part is not None}
+
+
+def _count_facts(value: Any) -> _Facts:
     def walk(path: tuple[str, ...], value: Any) -> Iterator[tuple[tuple[str, ...], str]]:
         if isinstance(value, dict):
             for key, part in value.items():
@@ -167,14 +266,14 @@ def _count_facts(text: str | None) -> _Facts:
         elif value is not None:
             yield from ((path, json.dumps(item)) for item in (value if isinstance(value, list) else [value]))
 
-    return Counter(walk((), text and json.loads(text)))
-
-
-def _select(facts: _Facts, field: str) -> _Facts:
-    return Counter({fact: count for fact, count in facts.items() if fact[0][:1] == (field,)})
+    return Counter(walk((), value))
 
 
 def _compare(found: _Facts, expected: _Facts) -> dict[str, float]:
     """Return those of F1, precision and recall that do not divide by zero."""
     correct, sizes = (found & expected).total(), {"precision": found.total(), "recall": expected.total()}
     return {name: correct / size for name, size in ({"f1": fmean(sizes.values())} | sizes).items() if size}
+
+
+ANY_JSON = Extraction({})
+"""Accepts every JSON value."""

@@ -99,12 +99,13 @@ class CausalLm(TaskKind[Example]):
 
     def detect_layout(self, file: RowFile, columns: Mapping[str, str]) -> ConversationLayout:
         """Find the prompt and the completion, or the messages."""
-        return ConversationLayout.detect(file, self._name_image(columns))
+        # One hospital's lists must not be read differently from another's.
+        multi_label = False if self._extraction else getattr(self.data, "multi_label", False) or None
+        return ConversationLayout.detect(file, self._name_image(columns), multi_label)
 
     def parse_row(self, layout: ConversationLayout, fields: Mapping[str, Any]) -> tuple[bytes, str | None]:
         """Convert a row to messages, or to a text and its label."""
-        allows_null = self._extraction is not None and self._extraction.allows_null
-        conversation = layout.parse_row(fields, allows_null=allows_null).normalize(self._extraction)
+        conversation = layout.parse_row(fields, extraction=self._extraction)
         line = conversation.to_json_line(self.data)
         if roles := self.data.trainer_roles:
             line = layout.add_trainer_columns(line, fields, roles)
@@ -246,7 +247,11 @@ class CausalLm(TaskKind[Example]):
             range(len(test.records)), num_generated if isinstance(self.data, ChatData) else 0
         )
         prompts = {index: self._encode_prompt(test.records[index]) for index in chosen}
-        prompts = {index: prompt for index, prompt in prompts.items() if prompt.length < self.data.max_tokens}
+        prompts = {
+            index: prompt
+            for index, prompt in prompts.items()
+            if self._is_scored(test.examples[index], prompt)
+        }
         conversations = [test.records[index].messages for index in prompts]
         references = [messages[-1].content.strip() for messages in conversations]
         completions = self._complete(model, adapter, list(prompts.values()), progress)
@@ -296,14 +301,13 @@ class CausalLm(TaskKind[Example]):
         if not (generate and isinstance(self.data, ChatData)):
             return losses
         scores = list(map(dict, losses))
-        fitting = [index for index, each in enumerate(examples) if each.length <= self.data.max_tokens]
-        for batch in filter(None, [[each] for each in fitting] if separately else [fitting]):
-            prompts, references = zip(*(examples[index].split_last_turn() for index in batch), strict=True)
-            completions = self._complete(model, adapter, prompts, progress)
-            for index, completion, tokens in zip(batch, completions, references, strict=True):
-                scores[index] |= self._score_completion(
-                    completion, self.encoder.decode_completion(tokens.tolist())
-                )
+        turns = [each.split_last_turn() for each in examples]
+        scored = [index for index, each in enumerate(examples) if self._is_scored(each, turns[index][0])]
+        for batch in filter(None, [[each] for each in scored] if separately else [scored]):
+            completions = self._complete(model, adapter, [turns[index][0] for index in batch], progress)
+            for index, completion in zip(batch, completions, strict=True):
+                reference = self.encoder.decode_completion(turns[index][1].tolist())
+                scores[index] |= self._score_completion(completion, reference)
         return scores
 
     def detect_input_layout(self, file: RowFile, columns: Mapping[str, str]) -> ConversationLayout:
@@ -377,6 +381,11 @@ class CausalLm(TaskKind[Example]):
         """Tokenize a record up to its last completion."""
         input_ids = self.encoder.encode_prompt(record.messages[:-1] or record.messages, record.image)
         return Example.from_prompt(input_ids, image=record.image)
+
+    def _is_scored(self, example: Example, prompt: Example) -> bool:
+        """Return whether a record's prompt leaves room for a completion, and its reference is whole."""
+        may_be_cut = self.data.too_long == "cut" and example.length >= self.data.max_tokens
+        return prompt.length < self.data.max_tokens and not may_be_cut
 
     def _score_completion(self, completion: str, reference: str) -> dict[str, float]:
         assert isinstance(self.data, ChatData)

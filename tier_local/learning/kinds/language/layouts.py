@@ -24,7 +24,14 @@ from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.cells import has_value, match_label, parse_cell, parse_patient, parse_text
 from tier_local.learning.data.image_scale import store_image
 from tier_local.learning.data.image_table import DICOM_PATIENT, ImageTable
-from tier_local.learning.data.layout import Converter, Header, Layout, describe_columns, get_nested
+from tier_local.learning.data.layout import (
+    Converter,
+    Header,
+    Layout,
+    describe_columns,
+    get_nested,
+    simplify_name,
+)
 from tier_local.learning.data.records import InvalidRecordError
 from tier_local.learning.data.row_files import Row, RowFile
 from tier_local.learning.kinds.fields import convert_to_json
@@ -36,7 +43,7 @@ from tier_local.learning.kinds.language.columns import (
     is_media_field,
     resolve_roles,
 )
-from tier_local.learning.kinds.language.extraction import Extraction, format_json
+from tier_local.learning.kinds.language.extraction import ANY_JSON, Extraction, format_json, parse_structure
 from tier_local.learning.kinds.language.multiple_choice import (
     OptionParser,
     format_question,
@@ -56,8 +63,12 @@ _ROLE_ALIASES = {
 }
 _ROLE_KEYS, _CONTENT_KEYS = ("role", "from", "speaker"), ("content", "value", "text")
 """Keys under which datasets store a message's role and content."""
+_CHAT_ROLES = frozenset(("system", "user", "assistant", "tool", *_ROLE_ALIASES)) - {"patient", "doctor"}
+"""The roles that mark a message. A patient or a doctor may as well be an extracted entity."""
 _REASONING_KEYS = ("reasoning_content", "reasoning", "thinking")
 _TOOL_KEYS = ("tool_calls", "function_call", "tool_call_id")
+_PART_TYPES = ("text", "thinking", "reasoningContent", "refusal", "tool_use", "toolUse")
+"""The types of an assistant's content parts, or in Bedrock's format their keys."""
 _WEIGHT_KEYS = ("weight", "train", "loss")
 _OPTION_KEYS = ("key", "value", "text", "label")
 _KNOWN_KEYS = frozenset((*_ROLE_KEYS, *_CONTENT_KEYS, *_REASONING_KEYS, *_TOOL_KEYS, *_WEIGHT_KEYS))
@@ -94,13 +105,6 @@ class Conversation:
     choice: tuple[str, str] | None = None
     patient: str | None = None
     image: Any = None
-
-    def normalize(self, extraction: Extraction | None) -> Self:
-        """Apply `Extraction.normalize` to the last completion, if the task has a schema."""
-        if extraction is None or not isinstance(content := self.turns[-1]["content"], str):
-            return self
-        last = self.turns[-1] | {"content": extraction.normalize(content)}
-        return replace(self, turns=(*self.turns[:-1], last))
 
     def to_json_line(self, data: Data) -> bytes:
         """Serialize the row as one line of the trainer's JSON Lines format, without the newline.
@@ -153,10 +157,10 @@ class ConversationLayout(Layout):
     option_parser: OptionParser = match_letter
     """How completions refer to options in multiple-choice data."""
     has_wrapped_completions: bool = False
-    """Whether every completion is a list of one text, as in BigBio, and so stands for that text."""
+    """Whether the column is BigBio's `answer`, in which every cell is a list of one text."""
 
     @classmethod
-    def detect(cls, file: RowFile, named: Mapping[str, str]) -> Self:
+    def detect(cls, file: RowFile, named: Mapping[str, str], multi_label: bool | None = None) -> Self:
         """Read a data file to detect which columns hold the prompt, the completion and so on.
 
         For multiple-choice data, also infers whether answers name an option by letter, text or number.
@@ -164,12 +168,13 @@ class ConversationLayout(Layout):
         Args:
             file: The data file.
             named: Column names by role, as given by the user; they override detection.
+            multi_label: Whether lists of labels are sets, if the task settles that.
 
         Raises:
             InvalidInputError: Required columns are missing, or it is unclear whether options are numbered
                 from 0 or 1.
         """
-        columns, unused = detect_columns(file, resolve_roles(named))
+        columns, unused = detect_columns(file, resolve_roles(named), multi_label=multi_label)
         layout = cls(columns, unused)
         if (
             isinstance(images := layout.open(file), ImageTable)
@@ -180,7 +185,10 @@ class ConversationLayout(Layout):
         layout = replace(layout, unused=(*unused, *layout._find_unused_message_fields(file)))
         rows = (row.fields for row in file.rows() if isinstance(row.fields, Mapping))
         completions = filter(has_value, (layout._value(fields, "completion") for fields in rows))
-        is_wrapped = all(isinstance(each, list) and list(map(type, each)) == [str] for each in completions)
+        is_wrapped = "answer" in map(simplify_name, columns.get("completion", ())) and all(
+            isinstance(each, list) and [isinstance(item, str) for item in each] == [True]
+            for each in completions
+        )
         layout = replace(layout, has_wrapped_completions=is_wrapped)
         if "options" not in columns:
             return layout
@@ -206,16 +214,17 @@ class ConversationLayout(Layout):
         return self.open(file).rows()
 
     def parse_row(
-        self, fields: Mapping[str, Any], *, with_target: bool = True, allows_null: bool = False
+        self, fields: Mapping[str, Any], *, with_target: bool = True, extraction: Extraction | None = None
     ) -> Conversation:
         """Convert a row, given as values by column name, to chat messages.
 
         Multiple-choice options are appended to the prompt. Assistant messages before the first prompt and
         user messages after the last completion are dropped. Without `with_target`, a placeholder stands in
-        for the last completion. With `allows_null`, a completion that is null is that JSON value.
+        for the last completion. With `extraction`, every completion is a JSON value in its canonical form.
 
         Raises:
-            InvalidRecordError: The prompt or completion is missing, or a field is malformed.
+            InvalidRecordError: The prompt or completion is missing, or a field is malformed, or a
+                completion does not fit the schema.
         """
         patient = parse_patient(self._value(fields, "patient")) if "patient" in self.columns else None
         if "note" in self.columns:
@@ -225,21 +234,21 @@ class ConversationLayout(Layout):
         if "messages" in self.columns and (
             "prompt" not in self.columns or has_value(self._value(fields, "messages"))
         ):
-            turns = _turns("messages", self._read_prompt(fields, "messages"), "user")
+            turns = _turns("messages", self._read_prompt(fields, "messages"), "user", extraction)
             choice = None
         else:
             options = self._options(fields)
             choice = self._choice(fields, options) if options and with_target else None
-            turns = [*self._history(fields), *self._prompt_turns(fields, options)]
+            turns = [*self._history(fields), *self._prompt_turns(fields, options, extraction)]
             if choice:
                 turns.append(_turn("assistant", f"{choice[0]}. {choice[1]}"))
-            elif with_target and allows_null and self._is_null(fields):
+            elif with_target and extraction and extraction.allows_null and self._is_null(fields):
                 turns.append(_turn("assistant", format_json(None)))
             elif with_target:
-                turns += self._completion_turns(fields)
+                turns += self._completion_turns(fields, extraction)
         if not with_target and turns[-1]["role"] != "assistant":
             turns.append(_turn("assistant", "?"))
-        turns = _trim_turns(turns)
+        turns = [_normalize(turn, extraction) for turn in _trim_turns(turns)]
         if with_target and (reasoning := self._text(fields, "reasoning")):
             turns[-1] = _add_reasoning("reasoning", turns[-1], reasoning)
         if system and turns and turns[0]["role"] != "system":
@@ -270,9 +279,9 @@ class ConversationLayout(Layout):
                 cells[name] = _copy_cell(role, get_nested(fields, column))
         return _json(json.loads(line) | {"trainer_columns": json.dumps(cells, ensure_ascii=False)})
 
-    def _completion_turns(self, fields: Mapping[str, Any]) -> list[Turn]:
+    def _completion_turns(self, fields: Mapping[str, Any], extraction: Extraction | None) -> list[Turn]:
         if "labels" not in self.columns:
-            return _turns("completion", self._read_completion(fields), "assistant")
+            return _turns("completion", self._read_completion(fields, extraction), "assistant", extraction)
         # A missing value may mean "not coded yet". Only an empty list says that no label applies.
         if (value := self._value(fields, "labels")) is None:
             raise InvalidRecordError("labels", "empty; write [] if no label applies")
@@ -286,14 +295,15 @@ class ConversationLayout(Layout):
             raise InvalidRecordError("labels", "empty; write [] if no label applies")
         return [_turn("assistant", "; ".join(labels) or _NO_LABELS)]
 
-    def _read_completion(self, fields: Mapping[str, Any]) -> Any:
+    def _read_completion(self, fields: Mapping[str, Any], extraction: Extraction | None) -> Any:
         """Return the completion's cell, with an object or a list as JSON text unless it holds messages."""
         value = self._value(fields, "completion")
-        if not isinstance(value, Mapping | list) or self.has_wrapped_completions or _has_messages(value):
+        if not isinstance(value, Mapping | list) or _has_messages(value):
             return value
-        if value is get_nested(fields, _ANNOTATIONS):
-            return list(dict.fromkeys(parse_text("completion", each) for each in value))
-        return format_json(_convert_cells(value))
+        text = None
+        if self.has_wrapped_completions or value is get_nested(fields, _ANNOTATIONS):
+            text = "\n".join(dict.fromkeys(parse_text("completion", each) for each in value))
+        return _format_completion(value, text, extraction)
 
     def _find_unused_message_fields(self, file: RowFile) -> list[str]:
         names: set[str] = set()
@@ -335,10 +345,12 @@ class ConversationLayout(Layout):
                 return [*turns[:index], {**turn, **plain}, *turns[index + 1 :]]
         return turns
 
-    def _prompt_turns(self, fields: Mapping[str, Any], options: Sequence[str]) -> list[Turn]:
+    def _prompt_turns(
+        self, fields: Mapping[str, Any], options: Sequence[str], extraction: Extraction | None
+    ) -> list[Turn]:
         prompt = self._read_prompt(fields, "prompt")
         if _has_turns(prompt):
-            return _turns("prompt", prompt, "user")
+            return _turns("prompt", prompt, "user", extraction)
         if not (text := parse_text("prompt", prompt)) and "image" not in self.columns:
             raise InvalidRecordError("prompt", "empty")
         if options:
@@ -414,7 +426,8 @@ def build_synthetic_conversation(line: bytes, data: LanguageData, has_options: b
     if has_options:
         turns[-2:] = [_turn("user", question), _turn("assistant", f"{ascii_uppercase[1]}. {_DOSES[1]}")]
     if data.json_schema is not None:
-        turns[-1]["content"] = format_json({"drug": "examplin", "tablets": 2})
+        value = format_json({"drug": "examplin", "tablets": 2})
+        turns = [_turn("assistant", value) if turn["role"] == "assistant" else turn for turn in turns]
     if data.reasoning:
         turns[-1]["content"] = join_reasoning("One tablet lasts twelve hours.", turns[-1]["content"])
     return Conversation(tuple(turns), None if data.strata is None else data.strata[0])
@@ -427,7 +440,7 @@ def _copy_cell(role: str, value: Any) -> Any:
         role == "completion" and _has_messages(value)
     ):
         turns = (turn for turn in value if isinstance(turn, Mapping))
-        return [{key: _copy_cell(key, turn[key]) for key in turn if key in _KNOWN_KEYS} for turn in turns]
+        return list(map(_copy_turn, turns))
     if role == "options" and isinstance(options := parse_cell(value), Mapping | list):
         is_keyed_by_letter = isinstance(options, Mapping) and not isinstance(options.get("text"), list)
         if not is_keyed_by_letter and (kept := _keep_keys(options, _OPTION_KEYS)) != options:
@@ -436,6 +449,13 @@ def _copy_cell(role: str, value: Any) -> Any:
         value = _keep_keys(value, ("type", "text"))
     # An empty text stays one: a script would write "None" into its prompts.
     return value if isinstance(value, str) else convert_to_json(value)
+
+
+def _copy_turn(turn: Mapping[str, Any]) -> Turn:
+    copy = {key: _copy_cell(key, turn[key]) for key in turn if key in _KNOWN_KEYS}
+    if _turn(turn.get("role"), "")["role"] == "assistant" and _is_json_response(turn.get("content")):
+        copy["content"] = convert_to_json(turn["content"])
+    return copy
 
 
 def _keep_keys(value: Any, keys: Sequence[str]) -> Any:
@@ -500,21 +520,53 @@ def _has_turns(value: object) -> bool:
 def _has_messages(value: object) -> bool:
     """Return whether a completion is a list of messages, as opposed to one of extracted objects."""
     return isinstance(value, list) and any(
-        _turn(part[key], "")["role"] == "assistant" or part.keys() == {"role", "content"}
+        str(part.get(role)).strip().casefold() in _CHAT_ROLES and part.keys() & {content, *_TOOL_KEYS}
         for part in value
         if isinstance(part, Mapping)
-        for key in part.keys() & _ROLE_KEYS
-        if part.keys() & {*_CONTENT_KEYS, *_TOOL_KEYS}
+        for role, content in (("role", "content"), ("from", "value"))
     )
 
 
-def _convert_cells(value: Any) -> Any:
-    """Convert Parquet's dates and decimals within a value to JSON data, and keep its texts as they are."""
-    if isinstance(value, Mapping):
-        return {key: _convert_cells(part) for key, part in value.items()}
-    if isinstance(value, list):
-        return list(map(_convert_cells, value))
-    return value if isinstance(value, str) else convert_to_json(value)
+def _format_completion(value: Any, text: str | None, extraction: Extraction | None) -> str:
+    """Return an object or a list as JSON, or the `text` that it only wraps.
+
+    Under a schema, `["asthma"]` is the value itself, so only a text that holds JSON counts as wrapped.
+    """
+    if text is not None and (extraction is None or text == "null" or parse_structure(text) is not None):
+        return text
+    return (extraction or ANY_JSON).format_cell(value)
+
+
+def _is_json_response(content: object) -> bool:
+    """Return whether an assistant's content is an object or a list of its own, and not content parts."""
+    if not isinstance(content, list):
+        return isinstance(content, Mapping)
+    parts = [part for part in content if isinstance(part, Mapping)]
+    filled = [[key for key in part if part[key] is not None] for part in parts]
+    is_typed = any(part.get("type") in _PART_TYPES for part in parts)
+    return not (is_typed or (filled and all(len(keys) == 1 and keys[0] in _PART_TYPES for keys in filled)))
+
+
+def _read_response(content: Any, extraction: Extraction | None) -> Any:
+    """Return an assistant's content as text, if it is a JSON value or has only text parts."""
+    if _is_json_response(content):
+        return _format_completion(content, None, extraction)
+    if isinstance(content, list) and isinstance(text := _join_text_parts(content), str):
+        return _format_completion(content, text.strip(), extraction)
+    return format_json(None) if content is None and extraction and extraction.allows_null else content
+
+
+def _normalize(turn: Turn, extraction: Extraction | None) -> Turn:
+    content = turn["content"]
+    # Any other message is rejected later.
+    if (
+        extraction
+        and turn["role"] == "assistant"
+        and isinstance(content, str | int | float)
+        and content != ""
+    ):
+        return turn | {"content": extraction.normalize(parse_text("completion", content))}
+    return turn
 
 
 def _trim_turns(turns: list[Turn]) -> list[Turn]:
@@ -528,7 +580,7 @@ def _trim_turns(turns: list[Turn]) -> list[Turn]:
     return [*system, *dialogue]
 
 
-def _parse_turn(field: str, message: Mapping[str, Any]) -> Turn:
+def _parse_turn(field: str, message: Mapping[str, Any], extraction: Extraction | None) -> Turn:
     """Convert one message. A field that would change what is learnt is either applied or refused."""
     role, content = (
         next((message[key] for key in keys if key in message), None) for keys in (_ROLE_KEYS, _CONTENT_KEYS)
@@ -549,6 +601,8 @@ def _parse_turn(field: str, message: Mapping[str, Any]) -> Turn:
         raise InvalidRecordError(
             field, "weights are not supported: all assistant messages are learnt, and no others"
         )
+    if is_learnt:
+        turn = _turn(role, _read_response(content, extraction))
     # Servers send the same text under several keys.
     texts = dict.fromkeys(parse_text(field, message.get(key)) for key in _REASONING_KEYS)
     reasoning = "\n".join(filter(None, texts))
@@ -563,13 +617,13 @@ def _add_reasoning(field: str, turn: Turn, reasoning: str) -> Turn:
     return turn | {"content": join_reasoning(reasoning, turn["content"])}
 
 
-def _turns(field: str, value: Any, role: str) -> list[Turn]:
+def _turns(field: str, value: Any, role: str, extraction: Extraction | None) -> list[Turn]:
     """Convert a message list or a text to messages. `RecordReader` validates them later."""
     value = parse_cell(value) if field == "messages" else value
     if _has_turns(value) or (field == "messages" and isinstance(value, list)):
         if not value or not all(isinstance(turn, Mapping) for turn in value):
             raise InvalidRecordError(field, "not a list of messages")
-        turns = [_parse_turn(field, turn) for turn in value]
+        turns = [_parse_turn(field, turn, extraction) for turn in value]
         # Many tools write a system message for every record, empty or not.
         if dialogue := [turn for turn in turns if turn["content"] or turn["role"] != "system"]:
             return dialogue

@@ -47,7 +47,13 @@ from tier_local.learning.kinds.features import fit_max_tokens, round_shares
 from tier_local.learning.kinds.fields import convert_to_json
 from tier_local.learning.kinds.language.chat_templates import split_reasoning
 from tier_local.learning.kinds.language.encoding import Encoder, Example
-from tier_local.learning.kinds.language.extraction import Extraction, parse_structure, propose_schema
+from tier_local.learning.kinds.language.extraction import (
+    ANY_JSON,
+    Extraction,
+    count_null_keys,
+    parse_structure,
+    propose_schema,
+)
 from tier_local.learning.kinds.language.layouts import Conversation, ConversationLayout
 from tier_local.learning.kinds.language.untrained_tokens import find_untrained_tokens
 from tier_local.learning.kinds.language.windows import plan_windows
@@ -107,6 +113,10 @@ class _DatasetStats:
     strata: Tally[str] = field(default_factory=Tally)
     structured: list[tuple[Any, Hashable]] = field(default_factory=list)
     """The completions that are JSON objects or lists, each with its patient."""
+    nulls: list[tuple[None, Hashable]] = field(default_factory=list)
+    """Those that are JSON's null."""
+    others: int = 0
+    """The number of all other completions."""
     images: dict[Hashable, Any] = field(default_factory=dict)
     """The cell with each patient's first image."""
 
@@ -123,15 +133,25 @@ class _DatasetStats:
             conversation.choice[0] if conversation.choice else str(turns[-1]["content"]), patient
         )
         self.systems.add("".join(systems), patient)
-        if (value := parse_structure(str(turns[-1]["content"]))) is not None:
-            self.structured.append((value, patient))
+        for content in (str(turn["content"]) for turn in turns if turn["role"] == "assistant"):
+            if (value := parse_structure(content)) is not None:
+                self.structured.append((value, patient))
+            elif split_reasoning(content)[1] == "null":
+                self.nulls.append((None, patient))
+            else:
+                self.others += 1
         if conversation.stratum is not None:
             self.strata.add(conversation.stratum, patient)
 
     @property
+    def structured_share(self) -> float:
+        """The share of JSON objects and lists among the completions that are not null."""
+        return len(self.structured) / max(1, len(self.structured) + self.others)
+
+    @property
     def is_extraction(self) -> bool:
-        """Whether nearly all completions are JSON objects or lists."""
-        return len(self.structured) >= _MIN_COVERAGE * self.records.total()
+        """Whether the task gets a schema."""
+        return self.structured_share >= _MIN_COVERAGE
 
     def labels(self) -> tuple[str, ...] | None:
         """Return the sorted labels if the dataset looks like a classification task, otherwise None."""
@@ -159,7 +179,7 @@ class _Sample:
         lengths: For each patient, the tokens of the longest record and of its prompt.
         added_tokens: The tokenizer's added tokens that enough patients' records contain.
         inspections: The facts about each example.
-        rejected: The number of other sampled records, by the reason why they are unusable.
+        rejected: The number of records that were found unusable, by reason.
     """
 
     encoder: Encoder
@@ -263,10 +283,10 @@ def _fit_records(request: DraftRequest, model: Path) -> DraftSettings:
     tokenizer = load_tokenizer(model)
     layouts = detect_layouts(request.files, request.columns, one_row_per_person=request.one_row_per_person)
     roles = frozenset(role for layout in layouts.values() for role in layout.columns)
-    stats, rejected = _DatasetStats(roles=roles), Counter[str]()
-    for number, conversation in enumerate(_conversations(layouts, rejected)):
-        stats.add(conversation, conversation.patient or number)
-    require_enough_patients(len(stats.records), rejected)
+    stats = _count_records(layouts, roles, None)
+    if stats.is_extraction:
+        # Under a schema, a null is a completion too.
+        stats = _count_records(layouts, roles, ANY_JSON)
     options = dict(request.settings["data"].get("options", {}))
     image = _propose_images(stats, options, model, request.warn) if "image" in roles else None
     data = _build_data_spec(stats, get_setting(request.settings, "data.system"), image)
@@ -281,8 +301,10 @@ def _fit_records(request: DraftRequest, model: Path) -> DraftSettings:
         sample = _sample_records(stats, plain, layouts)
     for warning in review_tokens(sample.inspections):
         request.warn(warning)
+    for warning in _review_json(stats, data):
+        request.warn(warning)
     for reason, count in sample.rejected.items():
-        request.warn(f"{count} sampled record(s) would be rejected: {reason}")
+        request.warn(f"at least {count} record(s) would be rejected: {reason}")
     data = sample.encoder.data
     section = {"kind": data.kind, **data.model_dump(exclude_defaults=True)}
     # The user's options become keys of their own.
@@ -308,6 +330,37 @@ def _fit_records(request: DraftRequest, model: Path) -> DraftSettings:
         "data": section,
         "adapter": {"trainable_token_indices": untrained or None},
     }
+
+
+def _count_records(
+    layouts: Mapping[RowFile, ConversationLayout], roles: frozenset[str], extraction: Extraction | None
+) -> _DatasetStats:
+    stats, rejected = _DatasetStats(roles=roles), Counter[str]()
+    for number, conversation in enumerate(_conversations(layouts, rejected, extraction)):
+        stats.add(conversation, conversation.patient or number)
+    require_enough_patients(len(stats.records), rejected)
+    return stats
+
+
+def _review_json(stats: _DatasetStats, data: LanguageData) -> Iterator[str]:
+    """Yield warnings about JSON completions that may not be learnt as the user expects."""
+    if (schema := get_json_schema(data)) is None:
+        if stats.structured_share > 1 - _MIN_COVERAGE:
+            yield (
+                f"{stats.structured_share:.0%} of the completions are JSON objects or lists, but a schema "
+                f"needs {_MIN_COVERAGE:.0%}, so all are scored as text; correct the others, or set "
+                "data.json_schema"
+            )
+    elif stats.nulls and Extraction(schema).allows_null:
+        yield (
+            f"{len(stats.nulls)} completion(s) are learnt as null; if they are only missing, remove "
+            '"null" from the type in data.json_schema'
+        )
+    if count := count_null_keys(stats.structured):
+        yield (
+            f"{count} key(s) are learnt as null in many completions, but fewer than {MIN_PATIENTS} patients "
+            "have a value for them; if the export of a table added them, they may name a patient: remove them"
+        )
 
 
 def _fit_length(
@@ -386,13 +439,13 @@ def _sample_records(
     examples, inspections = [], []
     extraction = None if (schema := get_json_schema(data)) is None else Extraction(schema)
     stride, added = stats.records.total() // _SAMPLE_RECORDS + 1, set(encoder.tokenizer.added_tokens_decoder)
-    for number, conversation in enumerate(_conversations(layouts, Counter())):
+    for number, conversation in enumerate(_conversations(layouts, rejected, extraction)):
         patient = conversation.patient or number
         # One patient's many records must not crowd the others out of the sample.
         if number % stride and (patient in longest or len(longest) >= MIN_PATIENTS):
             continue
         try:
-            record = reader.record(conversation.normalize(extraction).to_json_line(data))
+            record = reader.record(conversation.to_json_line(data))
             example = encoder.encode_untruncated(record)
         except (InvalidRecordError, InvalidInputError) as error:
             rejected[str(error)] += 1
@@ -408,13 +461,13 @@ def _sample_records(
 
 
 def _conversations(
-    layouts: Mapping[RowFile, ConversationLayout], rejected: Counter[str]
+    layouts: Mapping[RowFile, ConversationLayout], rejected: Counter[str], extraction: Extraction | None
 ) -> Iterator[Conversation]:
     """Yield the rows that can be parsed, and count the others by reason in `rejected`."""
     for file, layout in layouts.items():
         for row in layout.read(file):
             try:
-                conversation = layout.parse_row(row.require_fields())
+                conversation = layout.parse_row(row.require_fields(), extraction=extraction)
                 # Reject text that cannot be encoded; it could not be written to the draft either.
                 conversation.to_json_line(_ANY_CHAT)
             except InvalidRecordError as error:
@@ -448,7 +501,7 @@ def _build_data_spec(stats: _DatasetStats, system: str | None, image: ImageSetti
             ),
             reasoning=stats.reasoning > 0,
             multi_label="labels" in stats.roles,
-            json_schema=propose_schema(stats.structured) if stats.is_extraction else None,
+            json_schema=propose_schema([*stats.structured, *stats.nulls]) if stats.is_extraction else None,
         )
     if system and stats.system:
         raise InvalidInputError("the records have a system message of their own, so omit --system")

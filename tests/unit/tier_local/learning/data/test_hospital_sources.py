@@ -78,7 +78,7 @@ def test_workbook_is_read_unless_a_sheet_would_be_lost(tmp_path: Path) -> None:
         list(RowFile.detect(file).rows())
 
 
-@pytest.mark.parametrize("codes", [["I10", "E11.9", "I10"], "I10, E11.9", '["E11.9", "I10"]'])
+@pytest.mark.parametrize("codes", [["I10", "E11.9"], "I10, E11.9, I10", '["E11.9", "I10"]'])
 def test_order_of_a_label_set_does_not_matter(tmp_path: Path, codes: object) -> None:
     columns = () if isinstance(codes, list) else ("labels=label",)
     assert parse(tmp_path, {"text": "a", "label": codes}, *columns)[1].turns[1]["content"] == "E11.9; I10"

@@ -4,23 +4,40 @@ import json
 from pathlib import Path
 from typing import Any
 
+import datasets
+import pyarrow
+import pyarrow.parquet
 import pytest
+import torch
 
 import collegium
 from tests.integration.tier_local.learning.kinds.language.test_serving import TEXTS, train
 from tests.integration.tier_local.learning.training.test_saved_adapter import save_base
 from tests.support.kind_tasks import run as run_command
+from tests.support.workers import ignore
 from tier_local.common.errors import InvalidInputError
+from tier_local.learning.kinds.language import generation
 
 
-def draft(folder: Path, rows: list[dict[str, Any]], **options: Any) -> collegium.Task:
+def draft(folder: Path, rows: Any, **options: Any) -> collegium.Task:
     options |= {"private": False, "one_row_per_person": True, "model_cache": folder / "cache"}
     collegium.draft(rows, save_base(folder / "base"), **options).save(folder / "task.toml")
     return collegium.Task.load(folder / "task.toml", folder / "cache")
 
 
-def list_completions(task: collegium.Task, rows: list[dict[str, Any]], **options: Any) -> list[str]:
+def list_completions(task: collegium.Task, rows: Any, **options: Any) -> list[str]:
     return [record.messages[-1].content for record in task.check(rows, **options).records]
+
+
+def build_rows(outputs: list[Any], column: str = "output") -> list[dict[str, Any]]:
+    return [{"input": f"Note {at}", column: each} for at, each in enumerate(outputs)]
+
+
+def build_chat(*responses: Any) -> dict[str, Any]:
+    pairs = (
+        ({"role": "user", "content": "Note"}, {"role": "assistant", "content": each}) for each in responses
+    )
+    return {"messages": [turn for pair in pairs for turn in pair]}
 
 
 def test_a_draft_proposes_a_schema_that_the_check_enforces(tmp_path: Path) -> None:
@@ -38,10 +55,107 @@ def test_a_draft_proposes_a_schema_that_the_check_enforces(tmp_path: Path) -> No
     assert "Smith" not in str(task.check(rows))
 
 
-@pytest.mark.parametrize("output", [["O", "B", "O"], [], {}, [{"role": "patient", "text": "he"}]])
+@pytest.mark.parametrize("source", ["Parquet", "Dataset", "DataFrame"])
+def test_a_key_that_a_table_gives_every_row_is_neither_published_nor_learnt(
+    tmp_path: Path, source: str
+) -> None:
+    outputs = [[{"mg": at} | ({"drug": "x"} if at % 2 else {})] for at in range(24)] + [
+        [{"mg": 1, "Smith": 1}]
+    ]
+    table = datasets.Dataset.from_list(build_rows(outputs))
+    table.to_parquet(file := tmp_path / "rows.parquet")
+    data = {"Parquet": file, "Dataset": table, "DataFrame": table.to_pandas()}[source]
+    task = draft(tmp_path, data)
+    assert "Smith" not in str(task)
+    assert list(map(json.loads, list_completions(task, data))) == outputs
+
+    item = {"required": ["drug"], "properties": {"drug": {"type": ["string", "null"]}}}
+    task = task.update(data={"json_schema": {"items": item}})
+    assert list_completions(task, data)[0] == '[{"drug":null,"mg":0}]'
+
+
+def test_a_null_in_json_is_learnt_but_does_not_publish_its_key(tmp_path: Path) -> None:
+    rows = build_rows([{"mg": at, "Smith": None if at else 1} for at in range(12)])
+    warnings: list[str] = []
+    task = draft(tmp_path, rows, warn=warnings.append)
+    assert "Smith" not in str(task) + "".join(warnings)
+    assert any("1 key" in each for each in warnings)
+    assert list_completions(task, rows)[1] == '{"Smith":null,"mg":1}'
+
+
+def test_a_map_is_an_object(tmp_path: Path) -> None:
+    maps = pyarrow.array([[("a", at)] for at in range(12)], pyarrow.map_(pyarrow.string(), pyarrow.int64()))
+    table = pyarrow.table({"input": list("abcdefghijkl"), "output": maps})
+    pyarrow.parquet.write_table(table, file := tmp_path / "rows.parquet")
+    assert list_completions(draft(tmp_path, file), file)[0] == '{"a":0}'
+
+
+@pytest.mark.parametrize(
+    "output", [["O", "B", "O"], [], {}, [{"role": "doctor", "text": "he"}], [{"text": "flu", "label": "DIS"}]]
+)
 def test_a_list_or_an_empty_value_is_learnt_whole(tmp_path: Path, output: Any) -> None:
-    rows = [{"input": f"Note {at}", "output": output} for at in range(12)]
-    assert json.loads(list_completions(draft(tmp_path, rows), rows)[0]) == output
+    rows = [*build_rows([output] * 12), build_chat(output)]
+    assert list(map(json.loads, list_completions(draft(tmp_path, rows), rows))) == [output] * 13
+
+
+@pytest.mark.parametrize(("column", "output"), [("output", ["x"]), ("label", ["O", "B", "O"])])
+def test_every_hospitals_lists_are_read_as_the_schema_says(tmp_path: Path, column: str, output: Any) -> None:
+    task = draft(tmp_path, build_rows([output] * 12, column))
+    for name in ("output", "label", "answer"):
+        assert list_completions(task, build_rows([["a"]], name)) == ['["a"]']
+
+
+def test_a_task_of_label_sets_reads_a_repeated_label_once(tmp_path: Path) -> None:
+    task = draft(tmp_path, build_rows([["b", "a"]] * 12, "label"))
+    assert list_completions(task, build_rows([["b", "a", "b"]], "label")) == ["a; b"]
+
+
+def test_every_response_is_checked_and_made_canonical(tmp_path: Path) -> None:
+    task = draft(tmp_path, build_rows([{"n": at} for at in range(12)]))
+    parts = [{"type": "text", "text": '{ "n": 1.0 }'}]
+    (record,) = task.check([build_chat("{", {"n": 2}), build_chat(parts, {"n": 2})]).records
+    assert [each.content for each in record.messages[1::2]] == ['{"n":1}', '{"n":2}']
+
+
+@pytest.mark.parametrize("null", [None, "null"])
+def test_a_draft_keeps_completions_that_are_null(tmp_path: Path, null: str | None) -> None:
+    rows = build_rows([null] * 10 + [{"n": at} for at in range(12)])
+    task = draft(tmp_path, rows)
+    assert task.spec.data.json_schema["type"] == ["null", "object"]
+    assert list_completions(task, rows)[9:11] == ["null", '{"n":0}']
+
+
+def test_a_draft_reports_unusable_rows_and_too_little_json(tmp_path: Path) -> None:
+    warnings: list[str] = []
+    outputs = [""] * 7 + ["none"] * 4 + [{"n": at} for at in range(16)]
+    assert draft(tmp_path, build_rows(outputs), warn=warnings.append).spec.data.json_schema is None
+    assert all(any(part in each for each in warnings) for part in ("7 record", "80%"))
+
+
+@pytest.mark.parametrize(("too_long", "truncated"), [("cut", [0]), ("split", [0, 1])])
+def test_evaluation_and_validation_score_the_same_whole_references(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, too_long: str, truncated: list[int]
+) -> None:
+    task = draft(tmp_path, build_rows([{"a": "x"}] * 12)).update(
+        data={"max_tokens": 64, "too_long": too_long}
+    )
+    kind, references = task.load_kind(), [{"a": "x"}, {"a": "x" * 99}]
+    test = kind.encode(task.check(build_rows(references)).records)
+
+    def recite(_: Any, prompts: list[Any], limits: list[int], *__: Any) -> list[list[int]]:
+        """Stand in for a model that knows every reference."""
+        texts = (each.messages[-1].content for each in test.records)
+        tokens = (kind.tokenizer.encode(text, add_special_tokens=False) for text in texts)
+        return [each[:limit] for each, limit in zip(tokens, limits, strict=False)]
+
+    monkeypatch.setattr(generation, "generate_completions", recite)
+    model = kind.load_model(task.spec, torch.device("cpu"), None)
+    adapter = model.adapter.extract()
+    scores = kind.score_examples(model, adapter, test.examples, ignore, generate=True, separately=False)
+    assert [each["truncated"] for each in scores if "f1" in each] == truncated
+    assert scores[0]["f1"] == 1
+    found = kind.infer(model, adapter, test, 2, ignore)
+    assert kind.metrics(found.outputs, found.targets)["truncated"] == sum(truncated) / len(truncated)
 
 
 def test_a_named_column_is_learnt_as_reasoning(tmp_path: Path) -> None:

@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 from tier_local.common.errors import InvalidInputError
+from tier_local.learning.data.records import InvalidRecordError
 from tier_local.learning.kinds.language.extraction import Extraction, average_scores, propose_schema
 
 SCHEMA = {"type": "object", "properties": {"drug": {"type": "string"}, "mg": {"type": "number"}}}
@@ -14,7 +15,8 @@ SCHEMA = {"type": "object", "properties": {"drug": {"type": "string"}, "mg": {"t
     ("completion", "f1", "valid", "exact"),
     [
         ('{"route": null, "mg": 5.0, "drug": "x"}', 1, 1, 1),
-        ('Hm.</think>{"drug":"x","mg":5}', 1, 1, 0),
+        ('Hm.</think>{"drug":"x","mg":5}', 1, 1, 1),
+        ('{"drug":"x","mg":50,"mg":5}', 0, 0, 0),
         ('{"drug":"x","mg":50}', 0.5, 1, 0),
         ('{"drug":"x","mg":"5"}', 0.5, 0, 0),
         ('{"drug":"x","mg":5', 0, 0, 0),
@@ -35,6 +37,32 @@ def test_an_item_of_a_list_counts_whole_and_as_often_as_it_occurs() -> None:
     assert score('["x"]', '["x","x"]') == (1, 0.5)
     assert score("[]", "[]") == (1, 1)
     assert score("none", "[]") == (0, 0)
+
+
+@pytest.mark.parametrize(
+    ("completion", "reference"), [('{"a":"x</think>y"}',) * 2, ('[{"a":1}]', '[{"a":1,"b":null}]')]
+)
+def test_the_same_facts_get_full_marks(completion: str, reference: str) -> None:
+    assert set(Extraction({}).score(completion, reference).values()) == {1}
+
+
+@pytest.mark.parametrize("schema", [{"items": SCHEMA}, {"$ref": "#/$defs/list"}])
+def test_a_list_of_entities_is_scored_by_their_fields(schema: dict[str, Any]) -> None:
+    definitions = {"list": {"items": {"anyOf": [{"$ref": "#/$defs/entity"}]}}, "entity": SCHEMA}
+    found = Extraction(schema | {"$defs": definitions}).score(
+        '[{"drug":"x","mg":1},{"drug":"y","mg":2}]', '[{"drug":"x","mg":1},{"drug":"y","mg":20}]'
+    )
+    assert (found["f1"], found["drug.f1"], found["mg.f1"]) == (0.5, 1, 0.5)
+
+
+@pytest.mark.parametrize("text", ["250", "428.0", "true"])
+def test_a_code_stays_a_text_if_the_schema_wants_one(text: str) -> None:
+    assert Extraction({"type": "string"}).normalize(text) == f'"{text}"'
+
+
+def test_a_completion_that_repeats_a_key_is_rejected() -> None:
+    with pytest.raises(InvalidRecordError):
+        Extraction({}).normalize('{"a":1,"a":2}')
 
 
 def test_records_without_a_field_do_not_raise_its_score() -> None:

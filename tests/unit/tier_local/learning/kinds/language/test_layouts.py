@@ -83,6 +83,12 @@ def test_content_may_be_a_list_of_parts(tmp_path: Path) -> None:
     assert convert_row(tmp_path, row, CHAT)["messages"] == [*BRIEF, *MESSAGES]
 
 
+@pytest.mark.parametrize("part", [{"type": "tool_use", "name": "x"}, {"toolUse": {"name": "x"}}])
+def test_a_part_that_calls_a_tool_is_not_learnt_as_json(tmp_path: Path, part: Any) -> None:
+    with pytest.raises(InvalidRecordError):
+        convert_row(tmp_path, {"messages": [MESSAGES[0], MESSAGES[1] | {"content": [part]}]}, CHAT)
+
+
 PAIR = {"prompt": "Why?", "chosen": "So.", "rejected": "No idea."}
 RATED = {"prompt": "Why?", "completion": "So."}
 RESPONSE = {"prompt": "Why?", "response": "So."}
