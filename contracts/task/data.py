@@ -81,6 +81,16 @@ class _Data(SpecModel):
         return get_tags(self.kind)
 
     @property
+    def can_chat(self) -> bool:
+        """Whether the model completes a conversation that holds nothing but text."""
+        return False
+
+    @property
+    def record_encoding(self) -> object:
+        """What two tasks of built-in kinds must have in common to read the same stored records."""
+        return self.tags.record_format
+
+    @property
     def loss_weights(self) -> StratumWeights:
         """Whether strata or examples weigh the same in training and votes. Labels get offsets instead."""
         return "examples"
@@ -145,6 +155,19 @@ class _LanguageData(_Data):
     subgroups: ClassVar[Mapping[str, Subgroup]] = {}
     subgroup_columns: ClassVar[tuple[str, ...]] = ()
 
+    @property
+    def can_chat(self) -> bool:
+        """Whether the model needs no image."""
+        return not self.image
+
+    @property
+    def record_encoding(self) -> object:
+        """The records' format, and the settings with which their images are stored."""
+        return self.tags.record_format, self.image
+
+    def _mention_image(self, content: str) -> str:
+        return f"{content}, with its image," if self.image else content
+
     def _describe_records(self) -> list[tuple[str, str]]:
         rows = [] if self.system is None else [("System text", quote(self.system))]
         if self.image:
@@ -193,7 +216,7 @@ class ChatData(_LanguageData):
 
     def describe_content(self) -> str:
         """Say what the task reads."""
-        return "the full text of every prompt and response"
+        return self._mention_image("the full text of every prompt and response")
 
     def describe(self) -> list[tuple[str, str]]:
         """Say which parts of a conversation the model learns."""
@@ -273,7 +296,7 @@ class ChoicesData(_LanguageData):
 
     def describe_content(self) -> str:
         """Say what the task reads."""
-        return "the full text and the label of every record"
+        return self._mention_image("the full text and the label of every record")
 
     def describe(self) -> list[tuple[str, str]]:
         """List the labels and the prompt."""

@@ -2,14 +2,16 @@
 
 import json
 import tomllib
+from collections.abc import Mapping
+from functools import reduce
 from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
-from collegium.common.cli.output import CommandGroup, CommandResult
+from collegium.common.cli.output import CommandGroup, CommandResult, print_status
 from contracts.protocol.terms import parse_term_assignments
-from contracts.task.defaults import merge_settings
+from contracts.task.defaults import get_setting
 from contracts.task.proposal import get_proposal_format
 from deploy.consortium import simulation
 from tier_local.cli.common import CacheOption, MappingOption, TaskArgument, translate_local_errors
@@ -33,7 +35,9 @@ def simulate(
     changes: Annotated[
         list[str] | None,
         typer.Option(
-            "--set", metavar="KEY=VALUE", help="Change a setting for this run: training.steps=8. Repeatable."
+            "--set",
+            metavar="KEY=VALUE",
+            help="Change a setting for this run: training.steps=8. KEY= removes one. Repeatable.",
         ),
     ] = None,
     external: Annotated[
@@ -108,7 +112,7 @@ def simulate(
     if columns.keys() - {"site", "network"} or not all(columns.values()):
         raise InvalidInputError("--column: expected site=NAME or network=NAME; the task names the others")
     run = simulation.simulate(
-        Task.load(task, model_cache).update(**_parse_settings(changes)),
+        _change_settings(Task.load(task, model_cache), parse_assignments(changes, "--set"), rounds, seed),
         data[0] if len(data) == 1 else data,
         site_column=columns.get("site"),
         network_column=columns.get("network"),
@@ -157,17 +161,47 @@ def simulate(
     return CommandResult(report, "\n".join(lines))
 
 
-def _parse_settings(assignments: list[str] | None) -> dict[str, Any]:
-    """Return nested settings for dotted keys. A value is read as in the task's file, or else as a text."""
+def _change_settings(
+    task: Task, assignments: Mapping[str, str], rounds: int | None, seed: int | None
+) -> Task:
+    """Apply `--set`, and warn of each key that something else overrides."""
+    if not assignments:
+        return task
+    # Beside `epochs`, `steps` would only be an upper limit.
+    implied = {"training.epochs": ""} if assignments.get("training.steps") else {}
+    changed = task.update(**_parse_settings(implied | dict(assignments)))
+    for key, text in assignments.items():
+        if (
+            not text
+            and get_setting(task.settings, key) is None
+            and get_setting(changed.settings, key) is None
+        ):
+            raise InvalidInputError(f"--set {key}=: the task's file has no such key to remove")
+    training, size = changed.spec.training, changed.settings.get("hospital_size")
+    is_limited = size and training.count_steps(size) != training.count_epoch_steps(size)
+    overrides = {
+        "rounds": rounds is not None and "--rounds",
+        "training.seed": seed is not None and "--seed",
+        "training.batch_size": changed.spec.has_noisy_updates and "privacy.sample_rate",
+        "training.epochs": training.epochs and is_limited and "training.steps or training.min_inner_steps",
+    }
+    for key in filter(overrides.get, assignments):
+        print_status(f"warning: --set {key} is overridden by {overrides[key]}")
+    return changed
+
+
+def _parse_settings(assignments: Mapping[str, str]) -> dict[str, Any]:
+    """Return nested settings for dotted keys. A value is read as TOML, or else as a text; none is None."""
     settings: dict[str, Any] = {}
-    for key, text in parse_assignments(assignments, "--set").items():
+    for key, text in assignments.items():
+        if outer := next((each for each in assignments if key.startswith(f"{each}.")), None):
+            raise InvalidInputError(f"--set: {key} is part of {outer}; set only one of them")
         try:
             (value,) = tomllib.loads(f"value = {text}").values()
         except ValueError:
-            value = text
-        for name in reversed(key.split(".")):
-            value = {name: value}
-        settings = merge_settings(settings, value)
+            value = text or None
+        *tables, name = key.split(".")
+        reduce(lambda table, each: table.setdefault(each, {}), tables, settings)[name] = value
     return settings
 
 

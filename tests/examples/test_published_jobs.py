@@ -3,7 +3,9 @@
 import json
 import re
 import runpy
+from importlib import import_module
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from transformers import LlamaConfig, LlamaForCausalLM
@@ -44,3 +46,19 @@ def test_a_job_prints_five_scores_and_its_cost(file: Path, tmp_path: Path) -> No
     *scores, average = map(float, rows["federated"].split(" | "))
     assert (len(scores), average) == (4, pytest.approx(sum(scores) / 4, abs=0.01))
     assert "MiB" in text
+
+
+@pytest.mark.parametrize("job", sorted(file.stem for file in FOLDER.glob("*.toml")))
+def test_the_command_launches_the_unedited_job(
+    job: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    script = import_module("examples.published-jobs.launch")
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("sys.argv", ["launch", job, "--data=absent"])
+    with pytest.raises(SystemExit, match="2"):
+        script.main()
+    monkeypatch.setattr(script, "launch", launch := Mock(return_value="the table"))
+    script.main()
+    (task, data, _), options = launch.call_args
+    assert task.settings == collegium.Task.load(FOLDER / f"{job}.toml").settings
+    assert (data, options, capsys.readouterr().out) == (Path("absent"), {"baselines": False}, "the table\n")

@@ -2,18 +2,19 @@
 
 import socket
 from collections.abc import Callable
+from itertools import islice
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 import torch
+from transformers import AutoModelForCausalLM, BitsAndBytesConfig
 from typer.testing import CliRunner
 
 from collegium.cli.main import app
 from deploy.demo import random_llama
 from tier_local.learning.models.language_model import LanguageModel, load_model
-from tier_local.site.gpu_trial import build_task, run_trials
 
 GPU = torch.device("cuda:0")
 CHECKS = ["device", "float32", "bfloat16", "float16", "nf4", "DP-SGD"]
@@ -49,7 +50,7 @@ def crash(hidden: torch.Tensor) -> torch.Tensor:
 
 
 @pytest.mark.parametrize("fault", [lose_gradients, waste_memory, crash, lambda hidden: hidden.flip(-1)])
-def test_a_planted_fault_fails_its_precision(
+def test_a_planted_fault_fails_its_precision_and_the_command(
     model: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: Callable[[Any], Any]
 ) -> None:
     sound = LanguageModel.hidden_states
@@ -58,14 +59,32 @@ def test_a_planted_fault_fails_its_precision(
         return fault(hidden) if (hidden := sound(*arguments)).is_cuda else hidden
 
     monkeypatch.setattr(LanguageModel, "hidden_states", run_faulty)
-    checks = run_trials(build_task(str(model), tmp_path, tmp_path / "task"), tmp_path, "cuda", 1)
-    assert [next(checks).state, next(checks).state] == ["ok", "failed"]
+    # The fault exists only in this process, and the device and one precision are enough.
+    monkeypatch.setattr("tier_local.hospital.doctor.run_in_sandbox", lambda _, start, *__: islice(start(), 2))
+    monkeypatch.setattr("tier_local.runners.site_pool.count_cores", lambda: 1)
+    options = [f"--model={model}", f"--model-cache={tmp_path / 'cache'}", f"--out={tmp_path / 'report.md'}"]
+    assert CliRunner().invoke(app, ["gpu-check", *options]).exit_code != 0
+    report = (tmp_path / "report.md").read_text()
+    assert "| device | ok |" in report
+    assert "| float32 | failed |" in report
 
 
 @pytest.mark.simulated_gpu
-def test_nf4_computes_in_float16_on_a_t4(model: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("is_published_quantized", [False, True])
+def test_nf4_computes_in_float16_on_a_t4(
+    model: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_published_quantized: bool
+) -> None:
+    if is_published_quantized:
+        quantization = BitsAndBytesConfig(
+            load_in_4bit=True, bnb_4bit_quant_type="nf4", bnb_4bit_compute_dtype="bfloat16"
+        )
+        AutoModelForCausalLM.from_pretrained(
+            model, dtype="bfloat16", quantization_config=quantization, device_map="cpu"
+        ).save_pretrained(model := tmp_path)
     properties = vars(torch.cuda.get_device_properties(GPU)) | {"major": 7, "minor": 5}
     monkeypatch.setattr(torch.cuda, "get_device_properties", lambda *_: SimpleNamespace(**properties))
     loaded = load_model(model, "nf4", GPU)
     layers = [each for each in loaded.modules() if hasattr(each, "compute_dtype")]
     assert {loaded.dtype, *(each.compute_dtype for each in layers)} == {torch.float16}
+    logits = loaded(input_ids=torch.tensor([[1, 2, 3]], device=GPU)).logits
+    assert (logits.dtype, bool(logits.isfinite().all())) == (torch.float16, True)

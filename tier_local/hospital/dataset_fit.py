@@ -164,4 +164,4 @@ def _has_own_encoding(data: Data) -> bool:
 def _describe_encoding(data: Data) -> object:
     if _has_own_encoding(data):
         return data.model_dump(include={"kind", "options"})
-    return data.tags.record_format, data.image
+    return data.record_encoding

@@ -58,10 +58,9 @@ class TaskSummary:
 
     def _describe_data(self) -> str:
         data = self.spec.data
-        image = ", with its image," if data.image else ""
         reader = "It reads" if self.spec.plugin is None else "With code from its author (a plugin), it reads"
         dataset = f"the data set {self.grant.dataset}" if self.grant else "the one data set that you give it"
-        return f"{reader} {data.describe_content()}{image} in {dataset}."
+        return f"{reader} {data.describe_content()} in {dataset}."
 
     def _describe_egress(self) -> str:
         spec, privacy = self.spec, self.spec.privacy

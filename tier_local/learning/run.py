@@ -497,10 +497,10 @@ class Run:
 
     def chat(self, adapter: str | None = None) -> Chat:
         """Start a conversation with a language model: `base`, or one of `adapters`."""
-        if not self.spec.data.tags.generates_text:
-            raise InvalidInputError(f"a {self.spec.data.kind} model cannot chat; use `predict`")
-        if self.spec.data.image:
-            raise InvalidInputError("a chat has no image, which this model needs; use `predict`")
+        if not self.spec.data.can_chat:
+            raise InvalidInputError(
+                "this model cannot chat: it reads or writes more than text; use `predict`"
+            )
         tensors = None if adapter == BASE else self.load_adapter(adapter)
         return Chat(self._kind, self._model, tensors)
 

@@ -102,6 +102,9 @@ def store_image(file: str, task: ImageSettings) -> str:
         raise InvalidRecordError("image", f"its pixels {cause}; export them as the task's data.image says")
     if _is_blank(values := apply_scale("image", pixels, task)) and pixels.needs_window:
         raise InvalidRecordError("image", "nearly all black or white in the task's window")
+    # Without a window, black on white may be a scanned form or an ECG.
+    if values.max() <= _NEARLY_BLACK or values.min() == 255:
+        raise InvalidRecordError("image", "all black or white; export it with 8 bits and no transparency")
     resized = Image.fromarray(values).resize((task.image_size, task.image_size), Image.Resampling.BILINEAR)
     original = hashlib.sha256(pixels.values.tobytes()).hexdigest()
     return f"data:image/png;original={original};base64,{Pixels(np.asarray(resized), task.scale).encode()}"

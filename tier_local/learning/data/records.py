@@ -38,6 +38,7 @@ HELDOUT_FILE = "heldout.jsonl"
 TEST_FILE = "test.jsonl"
 """The records that neither train nor vote. A data set may have none."""
 RECORD_FILES = (TRAINING_FILE, HELDOUT_FILE, TEST_FILE)
+_MIN_PROSE_WORDS = 5
 MAX_RECORD_BYTES = 1 << 20
 _MAX_IMAGE_BYTES = 5 * MAX_IMAGE_SIZE**2
 """In base64, of a PNG whose colours do not compress."""
@@ -460,3 +461,18 @@ def _parse_line(line_type: type[_Line], line: bytes) -> _Line:
     if len(line) - len(parsed.image or "") > MAX_RECORD_BYTES:
         raise too_long
     return parsed
+
+
+def record_text(line: bytes) -> str:
+    """Return the text of a JSON Lines record for duplicate detection: all content but the system message."""
+    record = parse_record(line)
+    if record.image:
+        # Many patients share a question and its response, but all questions about an image belong together.
+        return record.parts[0][1]
+    if record.fields is None:
+        return "\n".join(message.content for message in record.messages if message.role != "system")
+    first, *others = record.fields.values()
+    if len(others) == 1 and isinstance(first, str) and len(first.split()) >= _MIN_PROSE_WORDS:
+        return first
+    # As JSON, all rows of a table resemble each other, so only identical ones count.
+    return hashlib.sha256(json.dumps({"fields": record.fields}).encode()).hexdigest()

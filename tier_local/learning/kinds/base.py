@@ -222,7 +222,8 @@ class Inspection:
         is_skipped: Whether it is too long, and can be neither truncated nor split.
         is_split: Whether it is too long, and the model sees it in windows.
         control_token: A control token of the base model that its text contains.
-        differs_from_stock: Whether the stock tokenizer and chat template give other tokens than training.
+        differs_from_stock: Whether the stock tokenizer, with the exported chat template, gives other tokens.
+        template_changes: How that template differs from the base model's.
     """
 
     bins: Mapping[str, int] = field(default_factory=dict)
@@ -231,6 +232,7 @@ class Inspection:
     is_split: bool = False
     control_token: str | None = None
     differs_from_stock: bool = False
+    template_changes: tuple[str, ...] = ()
 
 
 def review_tokens(records: Sequence[Inspection]) -> list[str]:
@@ -258,6 +260,11 @@ def review_tokens(records: Sequence[Inspection]) -> list[str]:
             "apply_chat_template. Training tokenizes a label apart from its prompt, as a server does, and "
             "drops the noncharacters U+FDD0 and U+FDD1"
         )
+    if changes := dict.fromkeys(change for each in records for change in each.template_changes):
+        warnings.append(
+            f"the task's chat template differs from the base model's: {', and '.join(changes)}. Serve the "
+            "model with the template in its export"
+        )
     return warnings
 
 
@@ -279,10 +286,8 @@ class TaskKind(ModelLoader[ExampleT], RecordEncoder[ExampleT]):
     proportions: ClassVar[tuple[str, ...]] = ()
 
     @classmethod
-    def require_columns(
-        cls, files: Sequence[RowFile], columns: Mapping[str, str], *, one_row_per_person: bool
-    ) -> None:
-        """Raise `InvalidInputError` with all that the files lack for a draft. It needs no base model."""
+    def require_data(cls, request: DraftRequest) -> None:
+        """Raise `InvalidInputError` with all faults of the files and options that need no base model."""
 
     @classmethod
     @abstractmethod

@@ -75,7 +75,7 @@ def load_model(
     if attn_implementation is not None:
         options["attn_implementation"] = attn_implementation
     try:
-        return _from_pretrained(folder, config=config, device_map={"": device}, **options)
+        model = _from_pretrained(folder, config=config, device_map={"": device}, **options)
     except ValueError as error:
         # Transformers has no exception class for this.
         if attn_implementation is None or "does not support" not in str(error):
@@ -84,6 +84,22 @@ def load_model(
             f"{config.model_type} models do not support {attn_implementation}; "
             "choose another attn_implementation"
         ) from error
+    if precision == "nf4" and not has_bfloat16(device):
+        _replace_bfloat16(model)
+    return model
+
+
+def _replace_bfloat16(model: Any) -> None:
+    """Compute in float16 wherever a model that was published quantized asks for bfloat16."""
+    for tensor in (*model.parameters(), *model.buffers()):
+        # A quantized weight's own dtype only packs its bits. That of its state is the one it expands to.
+        if (state := getattr(tensor, "quant_state", None)) is not None:
+            state.dtype = torch.float16 if state.dtype == torch.bfloat16 else state.dtype
+        elif tensor.dtype == torch.bfloat16:
+            tensor.data = tensor.data.to(torch.float16)
+    for layer in model.modules():
+        if getattr(layer, "compute_dtype", None) == torch.bfloat16:
+            layer.compute_dtype = torch.float16
 
 
 def build_precision_options(

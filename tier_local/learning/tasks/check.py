@@ -35,8 +35,8 @@ from tier_local.learning.data.records import (
     InvalidRecordError,
     Record,
     RecordReader,
-    parse_record,
     read_records,
+    record_text,
 )
 from tier_local.learning.data.rejected import RejectedCounts
 from tier_local.learning.data.row_files import RowFile
@@ -46,7 +46,6 @@ from tier_local.learning.kinds.base import AnyKind, review_tokens
 from tier_local.learning.tasks.check_report import format_check_report
 
 _MAX_LOCATIONS = 5
-_MIN_PROSE_WORDS = 5
 _MIN_DISTINCT = 0.8
 """Identical rows stay on one side of a split, and count once in a vote. Too many would distort both."""
 _PROGRESS_RECORDS = 1000
@@ -441,18 +440,3 @@ def write_lines(folder: Path, files: Mapping[str, Iterable[bytes]]) -> None:
 
 def _add_patient(line: bytes, patient: bytes) -> bytes:
     return json.dumps(json.loads(line) | {"patient": patient.hex()}, ensure_ascii=False).encode()
-
-
-def record_text(line: bytes) -> str:
-    """Return the text of a JSON Lines record for duplicate detection: all content but the system message."""
-    record = parse_record(line)
-    if record.image:
-        # Many patients share a question and its response, but all questions about an image belong together.
-        return record.parts[0][1]
-    if record.fields is None:
-        return "\n".join(message.content for message in record.messages if message.role != "system")
-    first, *others = record.fields.values()
-    if len(others) == 1 and isinstance(first, str) and len(first.split()) >= _MIN_PROSE_WORDS:
-        return first
-    # As JSON, all rows of a table resemble each other, so only identical ones count.
-    return sha256(json.dumps({"fields": record.fields}).encode()).hexdigest()

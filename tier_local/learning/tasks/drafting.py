@@ -6,7 +6,7 @@ import shlex
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args
 
 from rich.filesize import decimal
 
@@ -179,6 +179,8 @@ def draft(
         raise InvalidInputError("--blocks conflicts with --flockit, --start-from, --freeze-a and --kind")
     if (system and kind) or (precision and not (model or flockit or start_from)):
         raise InvalidInputError("--system needs a causal language model, and --precision a base model")
+    if precision not in (None, *get_args(Precision)):
+        raise InvalidInputError(f"precision must be one of {', '.join(get_args(Precision))}")
     entries, groups = load_tables(dictionary, "the dictionary"), _parse_subgroups(subgroups)
     config, has_model = FlockitConfig.read(Path(flockit)) if flockit else None, bool(model)
     if config is not None:
@@ -223,9 +225,14 @@ def draft(
     cache, named = Path(model_cache), _name_columns({**(columns or {}), **roles})
     files, site = _separate_sites(open_tables(data), named.pop("site", None), named, warn)
     installed = _install(Path(plugin), cache, warn) if plugin else None
+    chosen_data = merge_settings({}, {"data": {"system": system, "options": options or None}})
     if model and not kind:
         # Before the download, which can take an hour.
-        import_kind(DEFAULT_KIND, None).require_columns(files, named, one_row_per_person=one_row_per_person)
+        import_kind(DEFAULT_KIND, None).require_data(
+            DraftRequest(
+                chosen_data, files, named, None, freeze_a, warn, one_row_per_person=one_row_per_person
+            )
+        )
     source, folder = models.fetch_for_draft(str(model), cache) if model else (None, None)
     if start is not None:
         # A PEFT folder's settings can depend on the base model's weights.
@@ -247,7 +254,7 @@ def draft(
         "rounds": rounds,
         "plugin": installed and installed.wheel.digest,
         "public_texts": public_texts and str(Path(public_texts).absolute()),
-        "data": {"kind": kind, "system": system, "options": options or None},
+        "data": {"kind": kind, **chosen_data["data"]},
         "training": {
             "secure_aggregation": secure_aggregation or None,
             "trainer_args": trainer_args or None,

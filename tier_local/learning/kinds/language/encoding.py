@@ -5,7 +5,8 @@ token. The model is therefore prompted the same way in training and in inference
 differently once another follows; such a turn is learnt as it appears in the conversation's history.
 
 Record text never produces control tokens. Where a note contains `<|im_end|>`, for example, the string is
-split and its two parts are tokenized separately.
+split and its two parts are tokenized separately. Text that only the tokenizer's normalizer turns into a
+control token is refused.
 
 Batches are padded on the right. Attention is causal, so padding never affects a real token and no attention
 mask is needed.
@@ -186,6 +187,13 @@ class Encoder(RecordEncoder[Example]):
         """The Jinja template that renders a conversation; None if messages are joined as plain text."""
         control = [*get_control_tokens(tokenizer), *([images.placeholder] if images else ())]
         self._control = re.compile("|".join(map(re.escape, control)) or r"(?!)")
+        # Any rare character can become the unknown token, which is harmless unless it also ends a turn.
+        unknown = {tokenizer.unk_token} - {tokenizer.eos_token}
+        self._control_names = {
+            token_id: str(token).strip()
+            for token_id, token in tokenizer.added_tokens_decoder.items()
+            if self._control.fullmatch(str(token)) and str(token) not in unknown
+        }
         first = tokenizer("").input_ids[:1]
         self._bos_prefix = first if first == [tokenizer.bos_token_id] else []
         if self._render([_message("user", "x")]) == self._render([_message("user", "y")]):
@@ -284,6 +292,7 @@ class Encoder(RecordEncoder[Example]):
             is_split=not is_skipped and self.needs_windows(full),
             control_token=next((each[0] for each in found if each), None),
             differs_from_stock=self._differs_from_stock(record, full),
+            template_changes=self._template_changes,
         )
 
     def decode_completion(self, tokens: Sequence[int]) -> str:
@@ -348,6 +357,30 @@ class Encoder(RecordEncoder[Example]):
         header = before[len(prompt) :] if before.startswith(prompt) else ""
         tokens: list[int] = self.tokenizer.encode(header, add_special_tokens=False)
         return tokens if self._control.search(header) else []
+
+    @cached_property
+    def _template_changes(self) -> tuple[str, ...]:
+        """The adjustments by which `chat_template` renders an exchange differently from the base model's."""
+        if self.chat_template is None:
+            return ()
+        turns = [_message("user", _PROBE), _message("assistant", _PROBE)]
+
+        def render(template: str, **variables: bool) -> list[str]:
+            options: dict[str, Any] = {"chat_template": template, **variables}
+            return [self._render(turns[:1], True, **options), self._render(turns, **options)]
+
+        stock = self.images.chat_template if self.images else self.tokenizer.get_chat_template()
+        reasoning = uses_reasoning(self.data)
+        # Each rendering has one adjustment more than the one before.
+        rendered = {
+            "": render(stock),
+            f"its date is always {_DATE}": render(_FIXED_DATE + stock),
+            f"thinking is always {'on' if reasoning else 'off'}": render(
+                _FIXED_DATE + stock, enable_thinking=reasoning
+            ),
+            "its prompt ends where the response begins": render(self.chat_template),
+        }
+        return tuple(change for last, change in pairwise(rendered) if rendered[last] != rendered[change])
 
     def _differs_from_stock(self, record: Record, full: Example) -> bool:
         """Tokenize the whole record at once and without escaping, as other tools do, and compare."""
@@ -501,15 +534,17 @@ class Encoder(RecordEncoder[Example]):
         text = text.replace(_SPLIT_MARKER, "").replace(_PLACEHOLDER, "")
         return self._control.sub(lambda found: found[0][0] + _SPLIT_MARKER + found[0][1:], text)
 
-    def _render(self, messages: list[dict[str, str]], add_generation_prompt: bool = False) -> str:
+    def _render(
+        self, messages: list[dict[str, str]], add_generation_prompt: bool = False, **options: Any
+    ) -> str:
         if self.chat_template is None:
             return "".join(f"{message['content']}\n" for message in messages)
         try:
             rendered: str = self.tokenizer.apply_chat_template(
                 list(map(_to_parts, messages)),
-                chat_template=self.chat_template,
                 tokenize=False,
                 add_generation_prompt=add_generation_prompt,
+                **{"chat_template": self.chat_template, **options},
             )
             return (
                 rendered.replace(self.images.placeholder, self.images.expansion) if self.images else rendered
@@ -519,7 +554,8 @@ class Encoder(RecordEncoder[Example]):
             if messages[0]["role"] == "system" and len(messages) > 1:
                 # Several templates have no system role: prepend the text to the first user message.
                 first = f"{messages[0]['content']}\n\n{messages[1]['content']}"
-                return self._render([messages[1] | {"content": first}, *messages[2:]], add_generation_prompt)
+                merged = [messages[1] | {"content": first}, *messages[2:]]
+                return self._render(merged, add_generation_prompt, **options)
             raise InvalidInputError(
                 f"the base model's chat template rejects the record: {type(error).__name__}"
             ) from None
@@ -544,6 +580,11 @@ class Encoder(RecordEncoder[Example]):
         tokens, starts, ends, index = [], [], [], 0
         for segment in text.split(_SPLIT_MARKER):
             encoding = self.tokenizer.backend_tokenizer.encode(segment, add_special_tokens=False)
+            for token, (start, end) in zip(encoding.ids, encoding.offsets, strict=True):
+                if (name := self._control_names.get(token)) and name not in segment[start:end]:
+                    raise InvalidInputError(
+                        f"the base model's tokenizer turns some of the text into its control token {name!r}"
+                    )
             tokens += encoding.ids
             starts += [index + start for start, _ in encoding.offsets]
             ends += [index + end for _, end in encoding.offsets]

@@ -50,7 +50,7 @@ from tier_local.learning.kinds.language.layouts import ConversationLayout, build
 from tier_local.learning.kinds.language.model import CausalLmModel
 from tier_local.learning.kinds.language.objectives import NextTokenObjective
 from tier_local.learning.kinds.language.sizing import estimate_step_cost
-from tier_local.learning.kinds.language.suggestions import detect_layouts, suggest_settings
+from tier_local.learning.kinds.language.suggestions import require_data, suggest_settings
 from tier_local.learning.kinds.metrics import (
     compute_risk_metrics,
     compute_text_metrics,
@@ -86,11 +86,9 @@ class CausalLm(TaskKind[Example]):
             self._extraction = Extraction(schema)
 
     @classmethod
-    def require_columns(
-        cls, files: Sequence[RowFile], columns: Mapping[str, str], *, one_row_per_person: bool
-    ) -> None:
-        """Look for the prompts, the completions and the patients."""
-        detect_layouts(files, columns, one_row_per_person=one_row_per_person)
+    def require_data(cls, request: DraftRequest) -> None:
+        """Look for the prompts, the completions, the images and the patients."""
+        require_data(request)
 
     @classmethod
     def suggest(cls, request: DraftRequest) -> DraftSettings:

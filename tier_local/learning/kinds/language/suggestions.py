@@ -8,7 +8,7 @@ length.
 import re
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal
@@ -73,6 +73,8 @@ _MAX_NAMES = 1000
 _MAX_NAME_CHARACTERS = 80
 _MAX_SYSTEM_CHARACTERS = 10_000
 _MAX_LABELS_IN_PROMPT = 20
+_COLUMN_NAME = re.compile(r"(?:[^\W\d]++[ :-]{0,2}){1,3}[0-9]{0,2}")
+"""Up to three words and a small number: no sentence, date or identifier."""
 _SAMPLE_RECORDS, _SAMPLE_IMAGES = 2000, 200
 _IMAGE_SIZE = 448
 """For a vision tower that takes any size. Qwen-VL makes about 256 tokens of it."""
@@ -229,30 +231,68 @@ def suggest_settings(request: DraftRequest) -> DraftSettings:
     )
 
 
-def detect_layouts(
-    files: Sequence[RowFile], columns: Mapping[str, str], *, one_row_per_person: bool
-) -> dict[RowFile, ConversationLayout]:
-    """Find the roles of each file's columns. Raises `InvalidInputError` with all that a draft lacks."""
+def require_data(request: DraftRequest) -> None:
+    """Raise `InvalidInputError` with all faults of the files and the options that need no base model."""
+    layouts, problems = _detect_layouts(request)
+    options = dict(request.settings["data"].get("options", {}))
+    stats, rejected = _count_records(layouts)
+    if layouts:
+        with _collect_error(problems):
+            require_enough_patients(len(stats.records), rejected)
+    if stats.records and "image" in stats.roles:
+        with _collect_error(problems):
+            next(_decode_images(stats))
+    if stats.records and get_setting(request.settings, "data.system"):
+        with _collect_error(problems):
+            _require_system_is_used(stats, request.warn)
+    if "image" in stats.roles or not layouts:
+        options = {key: value for key, value in options.items() if key not in ImageSettings.model_fields}
+    with _collect_error(problems):
+        parse_options(_Options, options)
+    _raise_all(problems)
+
+
+def _raise_all(problems: Sequence[str]) -> None:
+    if problems:
+        raise InvalidInputError(".\nAlso, ".join(problems))
+
+
+@contextmanager
+def _collect_error(problems: list[str]) -> Iterator[None]:
+    try:
+        yield
+    except InvalidInputError as error:
+        problems.append(str(error))
+
+
+def _require_system_is_used(stats: _DatasetStats, warn: Callable[[str], None]) -> None:
+    if "note" in stats.roles:
+        raise InvalidInputError("raw text has no prompts, so omit --system")
+    counts = stats.systems.count_rows()
+    if not counts[""]:
+        raise InvalidInputError("the records have a system message of their own, so omit --system")
+    if own := counts.total() - counts[""]:
+        warn(f"{own} of {counts.total()} records keep their own system message instead of --system")
+
+
+def _detect_layouts(request: DraftRequest) -> tuple[dict[RowFile, ConversationLayout], list[str]]:
+    """Return the roles of the files' columns, unless a file lacks some, and all that a draft misses."""
     layouts, known, problems = {}, dict[RowFile, Layout](), []
-    for file in files:
+    for file in request.files:
         try:
-            known[file] = layouts[file] = ConversationLayout.detect(file, columns)
+            known[file] = layouts[file] = ConversationLayout.detect(file, request.columns)
         except InvalidInputError as error:
             header = Header(file)
             # The first line of a file without a header is a record.
-            are_names = all(re.fullmatch(r"[^\W\d]+[0-9]{0,2}", name) for name in header.names)
+            are_names = all(_COLUMN_NAME.fullmatch(name) for name in header.names)
             problems.append(
                 f"{error}. Its columns are {', '.join(header.names)}" if are_names else str(error)
             )
-            patient = columns.get("patient") or header.find(PATIENT_COLUMNS)
+            patient = request.columns.get("patient") or header.find(PATIENT_COLUMNS)
             known[file] = Layout({"patient": (patient,)} if patient else {})
-    try:
-        require_known_patients(known, one_row_per_person=one_row_per_person)
-    except InvalidInputError as error:
-        problems.append(str(error))
-    if problems:
-        raise InvalidInputError(".\nAlso, ".join(problems))
-    return layouts
+    with _collect_error(problems):
+        require_known_patients(known, one_row_per_person=request.one_row_per_person)
+    return layouts if len(layouts) == len(known) else {}, problems
 
 
 def _adapt_top_blocks(model: Path, count: int) -> DraftSettings:
@@ -279,16 +319,28 @@ def _assume_chats(model: Path) -> DraftSettings:
     return {"hospital_size": _TEMPLATE_RECORDS, "data": data}
 
 
+def _count_records(
+    layouts: Mapping[RowFile, ConversationLayout], extraction: Extraction | None = None
+) -> tuple[_DatasetStats, Counter[str]]:
+    """Return the counts over the rows that can be parsed, and the number of the others by reason."""
+    roles = frozenset(role for layout in layouts.values() for role in layout.columns)
+    stats, rejected = _DatasetStats(roles=roles), Counter[str]()
+    for number, conversation in enumerate(_conversations(layouts, rejected, extraction)):
+        stats.add(conversation, conversation.patient or number)
+    if stats.is_extraction and extraction is None:
+        # Under a schema, a null is a completion too.
+        return _count_records(layouts, ANY_JSON)
+    return stats, rejected
+
+
 def _fit_records(request: DraftRequest, model: Path) -> DraftSettings:
     tokenizer = load_tokenizer(model)
-    layouts = detect_layouts(request.files, request.columns, one_row_per_person=request.one_row_per_person)
-    roles = frozenset(role for layout in layouts.values() for role in layout.columns)
-    stats = _count_records(layouts, roles, None)
-    if stats.is_extraction:
-        # Under a schema, a null is a completion too.
-        stats = _count_records(layouts, roles, ANY_JSON)
+    layouts, problems = _detect_layouts(request)
+    _raise_all(problems)
+    stats, rejected = _count_records(layouts)
+    require_enough_patients(len(stats.records), rejected)
     options = dict(request.settings["data"].get("options", {}))
-    image = _propose_images(stats, options, model, request.warn) if "image" in roles else None
+    image = _propose_images(stats, options, model, request.warn) if "image" in stats.roles else None
     data = _build_data_spec(stats, get_setting(request.settings, "data.system"), image)
     try:
         sample = _sample_records(stats, Encoder.load(tokenizer, data, model), layouts)
@@ -330,16 +382,6 @@ def _fit_records(request: DraftRequest, model: Path) -> DraftSettings:
         "data": section,
         "adapter": {"trainable_token_indices": untrained or None},
     }
-
-
-def _count_records(
-    layouts: Mapping[RowFile, ConversationLayout], roles: frozenset[str], extraction: Extraction | None
-) -> _DatasetStats:
-    stats, rejected = _DatasetStats(roles=roles), Counter[str]()
-    for number, conversation in enumerate(_conversations(layouts, rejected, extraction)):
-        stats.add(conversation, conversation.patient or number)
-    require_enough_patients(len(stats.records), rejected)
-    return stats
 
 
 def _review_json(stats: _DatasetStats, data: LanguageData) -> Iterator[str]:
@@ -417,17 +459,25 @@ def _propose_images(
 ) -> ImageSettings:
     """Choose the window and the size. The user's choices are taken out of `options`."""
     given = {key: options.pop(key) for key in ImageSettings.model_fields if key in options}
-    files, sizes = [], []
-    for cell in sample_evenly(list(stats.images.values()), _SAMPLE_IMAGES):
-        with suppress(InvalidRecordError):
-            sizes.append(max(Pixels.decode("image", file := convert_to_json(cell)).values.shape[:2]))
-            files.append(file)
-    if not files:
-        raise InvalidInputError("the image column holds no image in PNG, JPEG or DICOM, and no path to one")
+    files, sizes = zip(*_decode_images(stats), strict=True)
     # A larger image would only be scaled down again.
     native = getattr(getattr(load_config(model), "vision_config", None), "image_size", _IMAGE_SIZE)
     size = propose_size(sizes, min(native, MAX_IMAGE_SIZE))
     return parse_options(ImageSettings, {"image_size": size} | propose_scale(files, given, warn))
+
+
+def _decode_images(stats: _DatasetStats) -> Iterator[tuple[Any, int]]:
+    """Yield sampled images, each with its longer side. Raises `InvalidInputError` if none is readable."""
+    cells, rejected = sample_evenly(list(stats.images.values()), _SAMPLE_IMAGES), Counter[str]()
+    for cell in cells:
+        try:
+            pixels = Pixels.decode("image", file := convert_to_json(cell))
+        except InvalidRecordError as error:
+            rejected[str(error)] += 1
+            continue
+        yield file, max(pixels.values.shape[:2])
+    if rejected.total() == len(cells):
+        raise InvalidInputError(f"no image is usable; most common reason: {rejected.most_common(1)[0][0]}")
 
 
 def _sample_records(
@@ -486,8 +536,6 @@ def _select_names(shared: set[str], names: Counter[str], records: int) -> tuple[
 def _build_data_spec(stats: _DatasetStats, system: str | None, image: ImageSettings | None) -> LanguageData:
     """Build the spec's `data` section, without a token limit."""
     if "note" in stats.roles:
-        if system:
-            raise InvalidInputError("raw text has no prompts, so omit --system")
         return TextData(kind="text", max_tokens=_UNLIMITED_TOKENS)
     labels = stats.labels()
     if labels is None:
@@ -503,8 +551,6 @@ def _build_data_spec(stats: _DatasetStats, system: str | None, image: ImageSetti
             multi_label="labels" in stats.roles,
             json_schema=propose_schema([*stats.structured, *stats.nulls]) if stats.is_extraction else None,
         )
-    if system and stats.system:
-        raise InvalidInputError("the records have a system message of their own, so omit --system")
     hint, counts = "", merge_spellings(stats.completions.count_rows())
     if stats.options:
         hint = "\n\nAnswer with the letter of one option."

@@ -8,17 +8,21 @@ from contextlib import chdir
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
 import torch
 from peft import PeftModel
 from PIL import Image
 
 import collegium
+from contracts.task.images import ImageSettings
 from tests.integration.tier_local.learning.training.test_saved_adapter import build_run, save_base
 from tests.support.dicom_files import make_dicom
 from tests.support.vision_models import FAMILIES, draw_image, save_vision_model
 from tests.support.workers import ignore
 from tier_local.common.errors import InvalidInputError
+from tier_local.learning.data.image_scale import store_image
+from tier_local.learning.data.pixels import Pixels
 from tier_local.learning.data.records import InvalidRecordError, RecordReader
 from tier_local.learning.kinds.language.vision import load_processor
 from tier_local.learning.models.language_model import load_model_as_stored
@@ -156,6 +160,17 @@ def test_one_marker_stands_for_the_image_and_a_second_is_refused(tmp_path: Path,
     rows = [build_row(at, content) for at in range(12)]
     checked = draft(tmp_path, rows).check([*rows, build_row(12, content * 2), rows[0] | {"scan": None}])
     assert [record.messages[0].content for record in checked.records] == ["What?"] * 12
+
+
+def test_an_image_that_shows_nothing_is_refused_but_not_a_line_drawing() -> None:
+    def store(values: Any) -> str:
+        return store_image(Pixels(values.astype(np.uint8)).encode(), ImageSettings(image_size=16))
+
+    assert store(255 - 255 * np.eye(16))
+    # Pillow reads a colour PNG with 16 bits by its high bytes, which for 12-bit values are below 16.
+    for values in (np.arange(768).reshape(16, 16, 3) % 16, np.zeros((16, 16)), np.full((16, 16), 255)):
+        with pytest.raises(InvalidRecordError):
+            store(values)
 
 
 def test_no_image_is_dropped_or_rescaled_in_silence(tmp_path: Path) -> None:

@@ -2,9 +2,11 @@
 
 import re
 from dataclasses import replace
+from datetime import UTC, datetime
 from importlib.metadata import distribution
 from itertools import takewhile
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from transformers import PreTrainedTokenizerFast
@@ -18,6 +20,7 @@ from tests.unit.tier_local.learning.kinds.language.test_encoding import (
     encoded,
 )
 from tier_local.common.errors import InvalidInputError
+from tier_local.learning.kinds.base import review_tokens
 from tier_local.learning.kinds.language.chat_templates import join_reasoning
 from tier_local.learning.kinds.language.encoding import Encoder
 
@@ -107,7 +110,9 @@ def test_raw_note_is_learnt_as_a_whole_without_a_template() -> None:
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_every_kind_trains_on_the_stock_templates_tokens(name: str) -> None:
+def test_every_kind_trains_on_the_stock_templates_tokens(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    clock = SimpleNamespace(now=lambda: datetime(2026, 1, 1, tzinfo=UTC))
+    monkeypatch.setattr("transformers.utils.chat_template_utils.datetime", clock)
     tokenizer, record = load(name), chat_record("ASK1", "no")
     messages = [each.model_dump() for each in record.messages]
     for data in (
@@ -119,12 +124,30 @@ def test_every_kind_trains_on_the_stock_templates_tokens(name: str) -> None:
         example = encoder.encode_untruncated(own)
         trained = [*example.input_ids.tolist(), *(encoder.label_token_ids or [()])[0]]
         stock = tokenizer.apply_chat_template(
-            messages, chat_template=encoder.chat_template, return_dict=False
+            messages, return_dict=False, date_string="2026-01-01", enable_thinking=False
         )
         # Training stops after a label, and adds a stop token if the template writes none.
         shared = len(trained) if data.labels else len(stock)
         assert trained[:shared] == stock[:shared]
         assert not encoder.inspect(own, example).differs_from_stock
+    note = Encoder(tokenizer, TextData(kind="text", max_tokens=99)).encode_untruncated(
+        choice_record("A note")
+    )
+    assert note.input_ids.tolist() == [*tokenizer("A note").input_ids, tokenizer.eos_token_id]
+
+
+@pytest.mark.parametrize("name", NAMES)
+def test_a_template_that_was_adjusted_is_reported_once(name: str) -> None:
+    tokenizer, record = load(name), chat_record("ASK1", "no")
+    encoder = Encoder(tokenizer, ChatData(kind="chat", max_tokens=9999))
+    example, messages = encoder.encode_untruncated(record), [each.model_dump() for each in record.messages]
+    prompt = tokenizer.apply_chat_template(messages[:1], add_generation_prompt=True, return_dict=False)
+    whole = tokenizer.apply_chat_template(messages, return_dict=False)
+    is_stock = (
+        example.split_last_turn()[0].input_ids.tolist() == prompt
+        and example.input_ids.tolist()[: len(whole)] == whole
+    )
+    assert len(review_tokens([encoder.inspect(record, example)] * 2)) == (0 if is_stock else 1)
 
 
 @pytest.mark.parametrize("name", NAMES)

@@ -7,6 +7,7 @@ from typing import Any
 
 import numpy as np
 import pytest
+from tokenizers import normalizers
 from transformers import PreTrainedTokenizerFast
 
 from contracts.task.data import ChatData, ChoicesData, ExampleRecord, example_parts
@@ -143,6 +144,21 @@ def test_a_record_cannot_forge_a_marker_that_is_not_special(template: str, marke
     tokenizer.add_tokens([marker])
     tokens = encoded(tokenizer, chat_record(marker, marker)).input_ids.tolist()
     assert tokens.count(tokenizer.convert_tokens_to_ids(marker)) == 1
+
+
+@pytest.mark.parametrize(
+    ("normalizer", "text"),
+    [(normalizers.NFKC(), "\uff1c|user|\uff1e"), (normalizers.Lowercase(), "<|USER|>")],
+)
+def test_a_record_cannot_forge_a_marker_through_the_normalizer(normalizer: Any, text: str) -> None:
+    tokenizer = make_tokenizer(ASSEMBLED)
+    tokenizer.backend_tokenizer.normalizer = normalizer
+    tokenizer.add_tokens(["<|user|>"])
+    tokens = encoded(tokenizer, chat_record("\uff21 <|user|>", "B")).input_ids.tolist()
+    assert tokens.count(tokenizer.convert_tokens_to_ids("<|user|>")) == 1
+    for record in (chat_record(text, "B"), chat_record("A", text)):
+        with pytest.raises(InvalidInputError, match="control token"):
+            encoded(tokenizer, record)
 
 
 def test_task_system_message_is_used_if_the_record_has_none() -> None:
