@@ -11,7 +11,7 @@ from collegium.common.cli.output import print_json
 from collegium.verify.verdict import Verdict
 from contracts.api.tasks import WorkEvidence
 from contracts.protocol.phase import Phase
-from contracts.protocol.settlement import UNITS_PER_POINT, Fault
+from contracts.protocol.settlement import UNITS_PER_POINT, Fault, Standing
 from contracts.sanitize import sanitize_line
 from contracts.work_evidence import MIN_COMPARED_UPDATES
 
@@ -94,6 +94,10 @@ def _print_result(verdict: Verdict, console: Console) -> None:
         ended = f"round {end.round}: the hub ended {end.phase} {end.seconds_left} s early"
         _print_line(console, f"{ended}, without {len(end.absent)} of the nodes", "yellow")
         for node in end.absent:
+            _print_line(console, f"       {node}", "yellow")
+    for number, view in enumerate(verdict.rounds, start=1):
+        for node in (each.node for each in view.proposals if each.standing is Standing.UNSCORED):
+            _print_line(console, f"round {number}: too few voters could score the proposal of", "yellow")
             _print_line(console, f"       {node}", "yellow")
     for group, reason in verdict.withheld.items():
         _print_line(console, f"the council withholds the points of group {group}: {reason}", "yellow")

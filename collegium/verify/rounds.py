@@ -378,9 +378,7 @@ class RoundChecks:
             if n in self._proven[Phase.ATTESTING] or not self._signatures.pinned.pins
         ]
         counts = Counter(digest for digest, _ in proven)
-        phase, aggregate_digest = settlement.decide_outcome(
-            reported.values(), voters, is_ended_early=Phase.ATTESTING in self.early_ends
-        )
+        phase, aggregate_digest = settlement.decide_outcome(reported.values(), voters)
         if aggregate_digest is not None and not settlement.is_majority(counts[aggregate_digest], voters):
             raise build_mismatch(
                 "the number of proven attestations of the model",
@@ -432,6 +430,7 @@ class RoundChecks:
             opened=opened,
             committed=self.view.list_senders(Phase.COMMITTING),
             revealed=self.view.list_senders(Phase.REVEALING),
+            attested=votes.attested,
             tallies=(ProposalTally(p.node, p.standing, p.effect_micronats) for p in view.proposals),
             ended_early=self.early_ends,
         )

@@ -5,7 +5,7 @@ the task's end are facts of the chain, which every party adds with `derive_state
 names and times, and permit nothing. They only decide whether others wait for their sender.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import Annotated, Literal, Self, get_args
 
 from pydantic import BaseModel, ConfigDict, Field
@@ -235,6 +235,35 @@ class NetworkTask(LifecycleModel):
                 "has_unnamed_hospitals": any(name not in named for name in self.hospitals),
             }
         )
+
+
+def find_own_cause(waits: Iterable[Wait]) -> WaitCause | None:
+    """Return the cause that a network reports about itself. Those of its hospitals are not passed on."""
+    for each in waits:
+        if each.party == "network" and each.cause not in (*EXPECTED_CAUSES, "decision"):
+            return each.cause
+        if each.party == "chain":
+            # Its node cannot read the chain, which is no outage for the others.
+            return "failed"
+    return None
+
+
+def find_reported_cause(report: NetworkTask) -> WaitCause | None:
+    """Return why a network cannot work on a task, according to its report."""
+    can_work = any(each.decision == "ready" and not each.obstacle for each in report.hospitals.values())
+    return find_own_cause(report.waits) or (
+        None if can_work or report.has_unnamed_hospitals or not report.hospitals else "too_few_hospitals"
+    )
+
+
+def lacks_hospitals(report: NetworkTask) -> bool:
+    """Return whether too few hospitals can work, so that the hub goes on and the node does not object."""
+    # A hospital shows a failure until its retry has finished.
+    may_be_retrying = any(each.obstacle == "failed" for each in report.hospitals.values())
+    cause = find_reported_cause(report)
+    if cause == "too_few_hospitals":
+        return not (may_be_retrying or report.has_unnamed_hospitals)
+    return cause in ("server_unreachable", "hospitals_refused")
 
 
 class Offer(LifecycleModel):

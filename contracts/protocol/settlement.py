@@ -355,19 +355,16 @@ def phase_after_tally(tallies: Collection[ProposalTally], num_proposers: int, nu
     return Phase.ABORTED
 
 
-def decide_outcome(
-    attestations: Collection[tuple[str, int]], voters: int, *, is_ended_early: bool = False
-) -> tuple[Phase, str | None]:
+def decide_outcome(attestations: Collection[tuple[str, int]], voters: int) -> tuple[Phase, str | None]:
     """Decide from the voters' attestations whether a round closes as Final, Rejected or Aborted.
 
     More than half of the drawn voters must attest the same aggregate. The round is final if at least half,
     and at least two, score it at 0 or above. It is rejected if too many score it lower for that, and
-    otherwise aborted.
+    otherwise aborted. Two of three voters decide as they would alone.
 
     Args:
         attestations: The aggregate's digest and its score in micronats, per voter that attested.
         voters: The number of drawn voters.
-        is_ended_early: Whether the hub went on without the missing voters, who then cannot save the model.
 
     Returns:
         The closing phase, and the aggregate's digest if that phase is Final.
@@ -378,7 +375,7 @@ def decide_outcome(
     against, min_in_favour = sum(score < 0 for score in scores), max(2, (voters + 1) // 2)
     if len(scores) - against >= min_in_favour:
         return Phase.FINAL, digest
-    return Phase.REJECTED if is_ended_early or voters - against < min_in_favour else Phase.ABORTED, None
+    return Phase.REJECTED if voters == 3 or voters - against < min_in_favour else Phase.ABORTED, None
 
 
 def find_majority_digest(digests: Iterable[str], voters: int) -> str | None:
@@ -391,17 +388,16 @@ def is_stagnant(
 ) -> bool:
     """Return whether a final or rejected round counts towards early stopping.
 
-    A rejected round always does. A final round does if more than half of the drawn voters attested its
-    aggregate with less than the minimum, so neither a minority nor dropped attestations can stop a task.
+    It does if more than half of the drawn voters attested the same aggregate with less than the minimum, so
+    neither a minority, nor one of two, nor dropped attestations can stop a task.
 
     Args:
         attestations: The aggregate's digest and its score in micronats, per voter that attested.
         voters: The number of drawn voters.
         min_improvement_micronats: The lowest score that counts as an improvement.
     """
-    outcome, aggregate = decide_outcome(attestations, voters)
-    below = sum(digest == aggregate and score < min_improvement_micronats for digest, score in attestations)
-    return outcome is not Phase.FINAL or is_majority(below, voters)
+    below = [digest for digest, score in attestations if score < min_improvement_micronats]
+    return find_majority_digest(below, voters) is not None
 
 
 # Points and faults
@@ -435,7 +431,7 @@ def compute_points(votes: Votes) -> dict[str, int]:
 
     The proposers' shares of ``ROUND_POINTS`` follow their pay weights. A proposal that at least half of its
     judges passed earns its share, and one that a majority failed loses as much. A voter that does not reveal,
-    or does not attest the majority's aggregate, forfeits its share; if it is no proposer, it loses one.
+    or does not attest the majority's aggregate, loses one share, unless a missing proposal has cost it one.
 
     An unearned share goes to nobody, so what a node reports never changes its own points.
     """
@@ -444,14 +440,15 @@ def compute_points(votes: Votes) -> dict[str, int]:
     skipped = {
         node for node in votes.voters if node not in votes.reveals or votes.attested.get(node) != aggregate
     }
-    shares = dict.fromkeys(drawn, 0) | dict.fromkeys(skipped.difference(votes.proposers), -1)
+    without_proposal = set(votes.proposers).difference(votes.opened)
+    shares = dict.fromkeys(drawn, 0) | dict.fromkeys(skipped - without_proposal, -1)
     for node, scores in _scores_by_proposal(votes.opened, votes.voters, votes.reveals).items():
         passed = sum(_is_given(score) and score >= -votes.tolerance_micronats for score in scores.values())
-        # A tie of two judges may keep a proposal out of the model, but one judge cannot take a rival's pay.
+        # A tie of two judges may keep a proposal out of the model, but it still earns its share.
         if effect(scores.values()) < -votes.tolerance_micronats:
-            shares[node] = -1
-        elif _is_at_least_half(passed, len(scores)) and node not in skipped:
-            shares[node] = 1
+            shares[node] -= 1
+        elif _is_at_least_half(passed, len(scores)):
+            shares[node] += 1
     weights = {node: votes.weights_percent.get(node, DEFAULT_WEIGHT_PERCENT) for node in drawn}
     total = sum(weights[node] for node in votes.proposers)
     return {
@@ -468,6 +465,7 @@ def find_faults(
     opened: Collection[str],
     committed: Collection[str],
     revealed: Collection[str],
+    attested: Mapping[str, str],
     tallies: Iterable[ProposalTally],
     ended_early: Collection[Phase] = (),
 ) -> dict[str, Fault]:
@@ -485,11 +483,15 @@ def find_faults(
         opened: The proposers that then disclosed their proposal.
         committed: The voters that submitted the hash of their scores.
         revealed: The voters that then disclosed their scores.
+        attested: The digest that each voter attested. Any but the majority's counts as missing.
         tallies: The vote's result for each proposal, if the round got that far.
         ended_early: The phases that the helper ended before their deadline. Missing one is no fault.
     """
+    aggregate = find_majority_digest(attested.values(), len(voters))
     found: dict[str, Fault] = {}
+    # A later row overrides an earlier one.
     for phase, expected, responded, fault in (
+        (Phase.ATTESTING, voters, [node for node in attested if attested[node] == aggregate], Fault.SILENT),
         (Phase.TRAINING, proposers, sealed, Fault.SILENT),
         (Phase.OPENING, sealed, opened, Fault.SILENT),
         (Phase.COMMITTING, voters, committed, Fault.SILENT),

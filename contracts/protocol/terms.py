@@ -251,8 +251,8 @@ class Terms(BaseModel):
         stop = "it never stops early"
         if self.early_stopping_rounds:
             stop = (
-                f"it ends early after {_pluralize(self.early_stopping_rounds, 'round')} in a row without "
-                f"an improvement of {_format_nats(self.min_improvement_micronats)} nats"
+                f"it ends early after {_pluralize(self.early_stopping_rounds, 'round')} in a row in which "
+                f"most voters attest a gain below {_format_nats(self.min_improvement_micronats)} nats"
             )
         if self.has_money:
             cost = "cost 1 %, 5 % and 20 % of the collateral"
@@ -284,6 +284,9 @@ class Terms(BaseModel):
             "four times as long as the median, and that a step towards it raises the loss by at most "
             f"{_format_nats(self.tolerance_micronats)} nats; a tie between two of them accepts it only if "
             "one measured a gain.",
+            "The aggregate of the accepted adapters becomes the model if at least half of the drawn voters, "
+            "and at least two, find that it does not raise the loss; until the learning rate begins to fall, "
+            "they allow the same rise as for an adapter.",
             "A final or rejected round has 1,000 points, shared among its proposers by the council's pay "
             "weights: an accepted adapter earns its share, one that a majority refuses costs as much, and a "
             "voter that skips a duty forfeits one.",

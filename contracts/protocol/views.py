@@ -50,8 +50,8 @@ class NodeView:
 class TaskView:
     """The on-chain state of a task.
 
-    ``rounds_played`` counts final and rejected rounds, and ``stagnant_rounds`` those since a round last
-    improved the model or was voided. ``parent_digest`` is the adapter that the next round starts from.
+    ``rounds_played`` counts final and rejected rounds, and ``stagnant_rounds`` the latest ones in a row that
+    count towards early stopping. ``parent_digest`` is the adapter that the next round starts from.
     """
 
     terms: Terms

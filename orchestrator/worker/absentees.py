@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 
 from collegium.common.system.clock import has_elapsed
-from contracts.api.lifecycle import AbsenceCause, NetworkTask
+from contracts.api.lifecycle import AbsenceCause, NetworkTask, lacks_hospitals
 from contracts.protocol import settlement
 from contracts.protocol.phase import Phase
 from contracts.protocol.terms import Terms
@@ -22,7 +22,7 @@ from orchestrator.rounds.tables import AbsenceNote
 from orchestrator.tasks.lifecycle import load_reports
 from orchestrator.worker.reconciler.rules import PlannedCall
 from orchestrator.worker.reconciler.service import queue_call
-from orchestrator.worker.waits import HOSPITAL_PHASES, RoundPrerequisites, find_reported_cause
+from orchestrator.worker.waits import HOSPITAL_PHASES, RoundPrerequisites
 
 MIN_ABSENCE_S = 25
 """The minimum absence of a network before an early end is announced.
@@ -135,19 +135,10 @@ def _find_absent(
             yield node, "not_connected"
         elif node not in task.approved:
             yield node, "not_approved"
-        elif node in reports and _lacks_hospitals(NetworkTask.model_validate(reports[node].report)):
+        elif node in reports and lacks_hospitals(NetworkTask.model_validate(reports[node].report)):
             contact = unit.get(Contact, node)
             if contact is not None and now_unix_s < contact.last_contact_unix_s + MAX_REPORT_AGE_S:
                 yield node, "hospitals_unavailable"
-
-
-def _lacks_hospitals(report: NetworkTask) -> bool:
-    # A hospital shows a failure until its retry has finished.
-    may_be_retrying = any(each.obstacle == "failed" for each in report.hospitals.values())
-    cause = find_reported_cause(report)
-    if cause == "too_few_hospitals":
-        return not (may_be_retrying or report.has_unnamed_hospitals)
-    return cause in ("server_unreachable", "hospitals_refused")
 
 
 def _awaits_only_absent(state: RoundState, absences: Mapping[str, _Absence], now_unix_s: int) -> bool:
@@ -182,7 +173,7 @@ def _can_end_early(state: RoundState, terms: Terms) -> bool:
         return submitted >= settlement.proposal_quorum(proposers, seats)
     if state.phase is Phase.ATTESTING:
         attested = [(each.aggregate_digest, each.score_micronats) for each in state.attestations]
-        return settlement.decide_outcome(attested, voters, is_ended_early=True)[0] is not Phase.ABORTED
+        return settlement.decide_outcome(attested, voters)[0] is not Phase.ABORTED
     if state.phase is Phase.REVEALING:
         reveals = {each.node: each.scores_micronats for each in state.votes if each.scores_micronats}
         opened = state.submitters(Phase.OPENING)

@@ -4,20 +4,20 @@ Only the worker sees all causes: the projection, the networks' reports, the Supe
 """
 
 import logging
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 
 from sqlalchemy import select
 
 from collegium.common.system.clock import has_elapsed
 from contracts.api.lifecycle import (
-    EXPECTED_CAUSES,
     AbsenceCause,
     NetworkTask,
     Party,
     TaskPart,
-    Wait,
     WaitCause,
+    find_own_cause,
+    find_reported_cause,
 )
 from contracts.protocol.phase import Phase
 from orchestrator.chain.projection.names import NameRepository
@@ -230,25 +230,6 @@ def _find_round_waits(
             yield _Found("network", cause, node)
 
 
-def _find_own_cause(waits: Iterable[Wait]) -> WaitCause | None:
-    """Return the cause that a network reports about itself. Those of its hospitals are not passed on."""
-    for each in waits:
-        if each.party == "network" and each.cause not in (*EXPECTED_CAUSES, "decision"):
-            return each.cause
-        if each.party == "chain":
-            # Its node cannot read the chain, which is no outage for the others.
-            return "failed"
-    return None
-
-
-def find_reported_cause(report: NetworkTask) -> WaitCause | None:
-    """Return why a network cannot work on a task, according to its report."""
-    can_work = any(each.decision == "ready" and not each.obstacle for each in report.hospitals.values())
-    return _find_own_cause(report.waits) or (
-        None if can_work or report.has_unnamed_hospitals or not report.hospitals else "too_few_hospitals"
-    )
-
-
 def _find_missing_seats(
     unit: UnitOfWork,
     task: TaskState,
@@ -288,7 +269,7 @@ def _find_refusal(part: TaskPart) -> WaitCause | None:
     """Return whose refusal keeps a network out of a task: its operator's, or its hospitals'."""
     if part.state == "refused":
         return "refused"
-    return "hospitals_refused" if _find_own_cause(part.waits) == "hospitals_refused" else None
+    return "hospitals_refused" if find_own_cause(part.waits) == "hospitals_refused" else None
 
 
 def _find_signed_cause(
@@ -311,7 +292,7 @@ def _find_signed_cause(
 
 def _find_unsigned_cause(part: TaskPart) -> WaitCause:
     """Return why a network whose operator has approved has no approval on chain."""
-    if cause := _find_own_cause(part.waits):
+    if cause := find_own_cause(part.waits):
         return cause
     is_signing = any((each.party, each.cause) == ("network", "working") for each in part.waits)
     states = {each.state for each in part.parts or ()} - {"refused"}

@@ -501,6 +501,7 @@ class Reference:
             opened=state.opened,
             committed=state.commitments,
             revealed=state.reveals,
+            attested={node: digest for node, (digest, _) in state.attestations.items()},
             tallies=state.tallies,
             ended_early=state.ended_early,
         )
@@ -537,9 +538,7 @@ class Reference:
                 return self._tally(task, state)
             case Phase.ATTESTING:
                 phase, state.aggregate_digest = settlement.decide_outcome(
-                    state.attestations.values(),
-                    len(state.voters),
-                    is_ended_early=Phase.ATTESTING in state.ended_early,
+                    state.attestations.values(), len(state.voters)
                 )
                 return phase
         return Phase.ABORTED

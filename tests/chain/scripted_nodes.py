@@ -17,7 +17,16 @@ from contracts.aggregation import Contribution
 from contracts.api.rounds import RoundResponse
 from contracts.digests import sha256_digest
 from contracts.protocol.deployment import Deployment
-from contracts.protocol.messages import BROKEN_SCORE, Approval, Attestation, Commit, Opening, Proposal, Reveal
+from contracts.protocol.messages import (
+    BROKEN_SCORE,
+    UNAVAILABLE_SCORE,
+    Approval,
+    Attestation,
+    Commit,
+    Opening,
+    Proposal,
+    Reveal,
+)
 from contracts.protocol.phase import Phase
 from contracts.protocol.signatures import derive_address
 from contracts.protocol.views import RoundView, calldata
@@ -194,6 +203,7 @@ class RoundScript:
         silent_attesters: Never attest.
         broken: Proposers of an invalid file, which every voter scores as broken.
         harmful: Proposers whose adapter every voter finds harmful.
+        unavailable: Proposers whose file no voter gets.
         objecting: Voters that attest that the aggregate is worse than the parent.
         adapters: The file that a proposer submits. Voters score it as they would an honest one.
         attested: The digest that a voter attests instead of the aggregate's.
@@ -207,6 +217,7 @@ class RoundScript:
     silent_attesters: Collection[str] = ()
     broken: Collection[str] = ()
     harmful: Collection[str] = ()
+    unavailable: Collection[str] = ()
     objecting: Collection[str] = ()
     adapters: Mapping[str, bytes] = field(default_factory=dict)
     attested: Mapping[str, str] = field(default_factory=dict)
@@ -284,6 +295,7 @@ class ScriptedRound:
     def build_reveal(self, voter: str) -> Reveal:
         bad = dict.fromkeys(self.script.broken, BROKEN_SCORE)
         bad |= dict.fromkeys(self.script.harmful, HARMFUL_SCORE_MICRONATS)
+        bad |= dict.fromkeys(self.script.unavailable, UNAVAILABLE_SCORE)
         return Reveal(
             **self._header(voter),
             scores_micronats=tuple(

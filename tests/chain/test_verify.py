@@ -15,6 +15,7 @@ from collegium.verify.cache import Cache
 from collegium.verify.chain_source import ChainSource
 from collegium.verify.checks import verify_facts
 from collegium.verify.facts import SignedEvent, TaskFacts, applies_to_task
+from collegium.verify.rendering import print_verdict
 from collegium.verify.signers import PinnedSigners, parse_signers
 from collegium.verify.verdict import Suspect
 from contracts.digests import sha256_digest
@@ -148,13 +149,27 @@ def test_open_round_with_two_seats_verifies_in_every_phase(
 def test_an_early_stop_verifies_and_cannot_be_hidden(make_consortium: Callable[..., ChainConsortium]) -> None:
     consortium = make_consortium()
     task = consortium.create_task(rounds=5, early_stopping_rounds=2, min_improvement_micronats=50_001)
-    for script in (RoundScript(), RoundScript(harmful=consortium.nodes)):
+    for script in (
+        RoundScript(harmful=consortium.nodes),
+        RoundScript(),
+        RoundScript(objecting=consortium.nodes),
+    ):
         consortium.play_round(task, script)
     facts = read_facts(consortium, task)
     assert facts.view.is_over
     assert verify(consortium, task).wrong is None
     hidden = mutations.with_events(facts, mutations.find_event(facts, TaskStoppedEarly))
     assert "TaskStoppedEarly" in find_wrong_fact(consortium, hidden).message
+
+
+def test_a_proposal_whose_file_was_withheld_is_listed(
+    make_consortium: Callable[..., ChainConsortium], capsys: pytest.CaptureFixture[str]
+) -> None:
+    consortium = make_consortium()
+    task, victim = consortium.create_task(), consortium.addresses[0]
+    consortium.play_round(task, RoundScript(unavailable=[victim]))
+    print_verdict(verify(consortium, task), as_json=False)
+    assert re.search(rf"round 1\b.*\n +{victim}\n", capsys.readouterr().out)
 
 
 def test_a_forged_model_is_wrong_until_the_council_voids_it(

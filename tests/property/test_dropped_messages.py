@@ -150,7 +150,7 @@ def test_dropped_proposals_never_reverse_the_tally_and_exclude_only_a_minority(
                 assert other_seats or (2 * accepted > good and accepted > 1)
 
 
-@pytest.mark.parametrize("voters", range(2, 13))
+@pytest.mark.parametrize("voters", [2, *range(4, 13)])
 def test_a_dropped_attestation_never_reverses_the_outcome(voters: int) -> None:
     kinds = (None, ("one", 0), ("one", -1), ("other", 0), ("other", -1))
     for sent in combinations_with_replacement(kinds, voters):
@@ -159,6 +159,11 @@ def test_a_dropped_attestation_never_reverses_the_outcome(voters: int) -> None:
         for index in range(len(arrived)):
             after = settlement.decide_outcome(arrived[:index] + arrived[index + 1 :], voters)
             assert after in ((Phase.ABORTED, None), before)
+
+
+def test_two_of_three_attesters_decide_as_they_would_alone() -> None:
+    for sent in product((("one", 0), ("one", -1), ("other", 0)), repeat=2):
+        assert settlement.decide_outcome(sent, 3) == settlement.decide_outcome(sent, 2)
 
 
 def random_round(random: Random) -> Round:

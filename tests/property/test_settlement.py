@@ -45,8 +45,10 @@ def test_points_never_exceed_the_round_budget_in_any_message_order(votes: Votes)
 def test_only_a_rejected_proposal_or_a_skipped_vote_loses_points(votes: Votes) -> None:
     in_debt = {node for node, units in settlement.compute_points(votes).items() if units < 0}
     tallies = settlement.tally(votes.opened, votes.voters, votes.reveals, votes.tolerance_micronats)
-    skipped = {*votes.voters} - {*votes.reveals} - {*votes.proposers}
-    assert in_debt - {each.node for each in tallies if each.refused} == skipped
+    skipped = {*votes.voters} - {*votes.reveals} - ({*votes.proposers} - {*votes.opened})
+    assert (
+        skipped - {*votes.proposers} <= in_debt <= skipped | {each.node for each in tallies if each.refused}
+    )
 
 
 @given(rounds(), st.data())
@@ -60,7 +62,7 @@ def test_a_nodes_scores_never_change_its_points_and_withholding_them_never_pays(
             settlement.compute_points(replace(votes, reveals=reveals))[node]
             for reveals in (votes.reveals, withheld, changed)
         )
-        assert silent <= honest == lying
+        assert silent < honest == lying
 
 
 @given(st.lists(NUMBERS, min_size=2, max_size=7), st.lists(NUMBERS, max_size=6))

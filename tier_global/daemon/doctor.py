@@ -111,6 +111,9 @@ def run_node_checks(
             checks.append(failed("admission", f"the signing key on chain is {node.signer}: correct key_file"))
         else:
             checks.append(ok("admission", f"{config.address} is in group {node.group}"))
+        # The hub can drop any transaction on its own chain, so gas would protect nothing there.
+        if not deployment.has_builtin_chain:
+            checks.append(check_gas(chain, key.address))
     except ChainUnavailableError as error:
         checks.append(failed("council", f"{error}; check rpc_url in {config.file}"))
     if with_hub:
@@ -147,6 +150,20 @@ def describe_council(chain: JsonRpcChainView, deployment: Deployment) -> str:
     members = ", ".join(chain.read(tuple[str, ...], "Council", "members"))
     threshold = chain.read(int, "Council", "threshold")
     return f"the council {deployment.council} on chain {deployment.chain_id}, {threshold} of {members}"
+
+
+def check_gas(chain: JsonRpcChainView, signer: str) -> Check:
+    """Check that the signing key has currency, without which the node cannot object to an early end.
+
+    Raises:
+        ChainUnavailableError: The endpoint cannot be read.
+    """
+    with translate_chain_errors():
+        balance_wei = chain.rpc.request_int("eth_getBalance", signer, "latest")
+    if balance_wei:
+        return ok("gas", f"the signing key {signer} has {balance_wei} wei")
+    risk = "the node cannot keep its deadline if the hub ends a phase without it"
+    return note("gas", f"the signing key has no gas, so {risk}: send some currency to {signer}")
 
 
 def _check_bundle(config: NodeConfig) -> Check:

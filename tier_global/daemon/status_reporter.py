@@ -222,9 +222,10 @@ def _keep_deadlines(read_config: Callable[[], NodeConfig], tracker: TaskTracker,
     connect = cache(lambda: connect_chain(read_config()))
     while True:
         clock.sleep(_EARLY_END_INTERVAL_S)
+        reports = {each.key: each.to_report() for each in tracker.tasks}
         for task in (number for number, view in tracker.views.items() if not view.is_over):
             try:
-                if transaction := answer_early_end(read_config(), connect(), task):
+                if transaction := answer_early_end(read_config(), connect(), task, reports.get(task)):
                     log.warning(
                         "the hub would have gone on without this node in task %d; sent %s", task, transaction
                     )

@@ -11,6 +11,7 @@ from collegium.common.chain.errors import (
 )
 from collegium.common.chain.sender import TransactionSender
 from collegium.common.chain.transactions import DEFAULT_MAX_FEE_WEI, CallData
+from contracts.api.lifecycle import NetworkTask, lacks_hospitals
 from contracts.protocol.abi import ContractName
 from contracts.protocol.messages import Attestation, Commit, Opening, Proposal, Reveal
 from contracts.protocol.phase import Phase
@@ -27,7 +28,6 @@ from tier_global.node.factory import (
     open_node_database,
     read_deployment,
 )
-from tier_global.node.progress import read_job_progress
 from tier_global.rounds.chain_view import JsonRpcChainView
 
 CONFIRMATION_TIMEOUT_S = 120.0
@@ -129,10 +129,19 @@ def submit_recorded_message(
     return Submission(task, round_number, type(message).__name__.lower(), transaction)
 
 
-def answer_early_end(config: NodeConfig, chain: JsonRpcChainView, task: int) -> str | None:
-    """Keep the hub from ending a phase without this node, if it has announced that although the node works.
+def answer_early_end(
+    config: NodeConfig, chain: JsonRpcChainView, task: int, report: NetworkTask | None
+) -> str | None:
+    """Keep the hub from ending a phase without this node, if it has announced that although it can work.
 
-    Sends a message that is ready, or else keeps the deadline for a running job. The signing key pays the gas.
+    Sends a message that is ready. Otherwise keeps the deadline if the network approves the task and has
+    enough hospitals, even without a job, because the hub may be holding back its request.
+
+    Args:
+        config: The node's settings. Its signing key pays the gas.
+        chain: The connection to the deployed contracts.
+        task: The task ID.
+        report: The network's part in the task, or None if the node does not track it.
 
     Returns:
         The transaction's hash, or None if none was needed.
@@ -143,7 +152,8 @@ def answer_early_end(config: NodeConfig, chain: JsonRpcChainView, task: int) -> 
     """
     if not (earliest_end_unix_s := chain.read(int, "Rounds", "earliestEndOf", task)):
         return None
-    number = chain.task(task).rounds_requested
+    view = chain.task(task)
+    number = view.rounds_requested
     state, node, key = chain.round(task, number), config.address, load_signing_key(config)
     if node not in state.awaited:
         return None
@@ -152,8 +162,8 @@ def answer_early_end(config: NodeConfig, chain: JsonRpcChainView, task: int) -> 
     except NodeRefusalError as refusal:
         if refusal.code != "not_recorded":
             raise
-    jobs = {(each.task, each.round, each.state) for each in read_job_progress(config.state_folder)}
-    if (task, number, "running") in jobs and earliest_end_unix_s <= state.deadline_unix_s:
+    can_work = node in view.approved and report is not None and not lacks_hospitals(report)
+    if can_work and earliest_end_unix_s <= state.deadline_unix_s:
         return transact(
             chain, key, "Rounds", "keepDeadline", task, number, state.phase, node, is_automatic=True
         )

@@ -71,7 +71,7 @@ struct Round {
 /// @param seedBlock The block that the seed belongs to.
 /// @param closedAt The time at which the round closed.
 /// @param isVoided Whether the council has taken the round's model and points back.
-/// @param hasImproved Whether the round is Final, and no majority attested less than the minimum improvement.
+/// @param isStagnant Whether a majority attested the same digest with less than the minimum improvement.
 /// @param parentDigest The digest of the adapter that the round starts from.
 /// @param seed The seed of the draw.
 /// @param aggregateDigest The digest of the new model. Set only in a Final round.
@@ -89,7 +89,7 @@ struct Header {
     uint64 seedBlock;
     uint64 closedAt;
     bool isVoided;
-    bool hasImproved;
+    bool isStagnant;
     bytes32 parentDigest;
     bytes32 seed;
     bytes32 aggregateDigest;

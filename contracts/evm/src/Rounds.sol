@@ -351,7 +351,7 @@ contract Rounds is IRounds, Governed, EIP712("Collegium", "5") {
             Settlement.recordFaults(round);
             _close(task, next);
 
-            tasks.countRound(task, next != Phase.Aborted, header.hasImproved, mustPause);
+            tasks.countRound(task, next != Phase.Aborted, header.isStagnant, mustPause);
         } else {
             header.phase = next;
             header.deadline = uint64(block.timestamp) + _durationSeconds(next, series.terms);

@@ -116,13 +116,13 @@ contract Tasks is ITasks, Governed, SignedOnce {
     }
 
     /// @inheritdoc ITasks
-    function countRound(uint64 task, bool isPlayed, bool hasImproved, bool mustPause) external {
+    function countRound(uint64 task, bool isPlayed, bool isStagnant, bool mustPause) external {
         if (msg.sender != rounds) revert Errors.OnlyRounds();
         TaskStatus storage status = _tasks[task].status;
 
         if (isPlayed) {
             ++status.roundsPlayed;
-            status.stagnantRounds = hasImproved ? 0 : status.stagnantRounds + 1;
+            status.stagnantRounds = isStagnant ? status.stagnantRounds + 1 : 0;
             status.lastPlayedAt = uint64(block.timestamp);
             status.abortsInARow = 0;
         } else {

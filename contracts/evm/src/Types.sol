@@ -116,7 +116,7 @@ struct Terms {
 /// @param lastPlayedAt The time at which the latest Final or Rejected round closed.
 /// @param endedAt The time at which the task ended.
 /// @param roundsPlayed The number of Final and Rejected rounds.
-/// @param stagnantRounds The number of rounds played since a round last improved the model or was voided.
+/// @param stagnantRounds The number of stagnant rounds in a row, up to the latest played one. Voiding resets it.
 /// @param abortsInARow The number of aborted rounds since the last played round or `unpause`.
 /// @param isPaused Whether requests for rounds are refused.
 /// @param isCancelled Whether the council has cancelled the task.
@@ -154,7 +154,7 @@ struct NodeView {
 /// @param roundsRequested The number of requested rounds.
 /// @param roundsClosed The number of closed rounds.
 /// @param roundsPlayed The number of Final and Rejected rounds.
-/// @param stagnantRounds The number of rounds played since a round last improved the model or was voided.
+/// @param stagnantRounds The number of stagnant rounds in a row, up to the latest played one. Voiding resets it.
 /// @param isPaused Whether requests for rounds are refused.
 /// @param isCancelled Whether the council has cancelled it.
 /// @param parentDigest The digest that the next round starts from.

@@ -31,10 +31,12 @@ contract AttestTest is Base {
 
     function testFuzz_FinalRequiresMajorityOfVotersOnOneDigest(uint8[4] memory choices, uint8 firstToSend) public {
         uint256[4] memory counts;
+        uint256[4] memory attesters;
         for (uint256 n; n < 4; ++n) {
             uint256 i = (n + firstToSend) % 4;
             uint256 choice = choices[i] % 8 > 3 ? 1 : choices[i] % 8;
             ++counts[choice];
+            attesters[choice] |= only(i);
             if (choice != 0) c.attest(i, bytes32(choice), 0);
         }
         c.step(0);
@@ -44,7 +46,7 @@ contract AttestTest is Base {
         }
         vm.assertEq(rounds.parentOf(task), parent);
         assertPhase(parent == INITIAL_ADAPTER ? Phase.Aborted : Phase.Final);
-        assertFaults(0, 0, 0);
+        assertFaults(parent == INITIAL_ADAPTER ? 0 : first(4) & ~attesters[uint256(parent)], 0, 0);
     }
 
     function test_SingleDissenterCannotChangeAggregateInAnyRankOrOrder() public {

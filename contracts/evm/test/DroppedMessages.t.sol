@@ -224,7 +224,8 @@ contract DroppedMessagesNearThresholdsTest is Base {
     }
 
     function _attest(uint256 seed, int32 objection) private returns (Phase outcome, bool hasHalf) {
-        uint256 voters = 3 + _random(seed, "size", 7);
+        // Two of three would decide alone.
+        uint256 voters = 4 + _random(seed, "size", 6);
         (uint256 supporters, uint256 dropped) = _split(seed, voters);
         task = c.startWithDefaults(voters);
         c.playTo(Phase.Attesting);

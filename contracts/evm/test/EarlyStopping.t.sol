@@ -36,6 +36,20 @@ contract EarlyStoppingTest is Base {
         }
     }
 
+    function test_OneOfTwoCannotStopATaskByRejectingItsRounds() public {
+        task = c.startWithDefaults(2);
+        c.playTo(Phase.Attesting);
+        c.attest(0, AGGREGATE, -1);
+        c.attest(1, AGGREGATE, 1e6);
+        vm.assertTrue(c.step(0) == Phase.Rejected);
+        vm.assertEq(tasks.statusOf(task).stagnantRounds, uint256(0));
+
+        c.score(only(0), 1, -8e6);
+        c.play();
+        assertPhase(Phase.Rejected);
+        vm.assertEq(tasks.statusOf(task).stagnantRounds, uint256(0));
+    }
+
     function test_ZeroRoundsNeverStopsEarly() public {
         _create(9, 0);
         _play(100);

@@ -71,6 +71,15 @@ contract EndPhaseEarlyTest is Base {
         vm.assertEq(c.points(1), 333_333);
     }
 
+    function test_HubCannotRejectARoundOfFiveByDroppingAttestations() public {
+        task = c.startWithDefaults(5);
+        c.playTo(Phase.Attesting);
+        c.attest(0, AGGREGATE, -1);
+        c.attestAll(only(1) | only(2), AGGREGATE, 1);
+        _endEarly(abi.encodeWithSelector(Errors.WouldAbort.selector));
+        vm.assertTrue(c.step(only(3) | only(4)) == Phase.Final);
+    }
+
     function test_ARefusalAmongTwoOfThreeRejectsTheRoundAsAmongTwo() public {
         task = c.startWithDefaults(3);
         c.score(only(0), 1, -8e6);

@@ -11,13 +11,24 @@ contract FaultsTest is Base {
         }
     }
 
+    function test_MissingOrDissentingAttestationIsSilentFaultAlsoIfItAbortsTheRound() public {
+        for (uint256 dissenters; dissenters < 2; ++dissenters) {
+            c.playTo(Phase.Attesting);
+            c.attestAll(first(dissenters), "another", 0);
+            c.attestAll(only(1) | only(2), AGGREGATE, -1);
+            vm.assertTrue(c.step(only(3)) == Phase.Aborted);
+            assertFaults(only(0), 0, 0);
+        }
+    }
+
     function test_CommitmentWithoutRevealIsUnrevealedFault() public {
         c.playWith(Phase.Revealing, first(3));
         assertFaults(0, only(3), 0);
     }
 
     function test_NoFaultsWhenHalfOfNodesAreSilent() public {
-        for (uint256 i; i < 4; ++i) {
+        for (uint256 i; i < 5; ++i) {
+            task = c.start(4, 4, 4);
             c.playWith(Phase(2 + i), first(2));
             assertFaults(0, 0, 0);
         }

@@ -57,7 +57,7 @@ contract HubAttacksTest is Base {
             c.attest(i, AGGREGATE, -500_000);
             uint256 before = vm.snapshotState();
             c.step(0);
-            assertPhase(i == last ? Phase.Rejected : Phase.Aborted);
+            assertPhase(i == last || c.size() == 3 ? Phase.Rejected : Phase.Aborted);
             vm.revertToState(before);
         }
     }
@@ -123,7 +123,7 @@ contract HubAttacksTest is Base {
         c.score(ALL, 3, POISON);
         c.playWith(Phase.Revealing, first(3));
         assertStanding(3, Standing.Refused, POISON);
-        vm.assertEq(c.points(3), -250_000);
+        vm.assertEq(c.points(3), -500_000);
     }
 
     function test_WithholdingAVoteDoesNotHideABrokenAdapter() public {

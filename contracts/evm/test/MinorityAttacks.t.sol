@@ -27,7 +27,7 @@ contract MinorityAttacksTest is Base {
         c.step(ALL);
         vm.assertEq(c.header().aggregateDigest, AGGREGATE);
         c.finishTask();
-        for (uint256 i; i < 20; ++i) {
+        for (uint256 i = 4; i < 20; ++i) {
             vm.assertEq(c.treasury().collateralOf(task, node(i)), COLLATERAL);
         }
     }

@@ -87,6 +87,12 @@ contract PointsTest is Base {
         vm.assertEq(c.points(3), 0);
     }
 
+    function test_SkippingCostsAShareAlsoIfTheProposalEarnedNone() public {
+        c.score(ALL, 3, -1);
+        c.playWith(Phase.Attesting, first(3));
+        vm.assertEq(c.points(3), -500_000);
+    }
+
     function test_VoterWithoutAProposalLosesAShareBySkipping() public {
         c.start(5, 2, 3);
         c.playTo(Phase.Committing);

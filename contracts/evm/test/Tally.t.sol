@@ -81,7 +81,7 @@ contract TallyTest is Base {
         assertStanding(0, Standing.Undecided, 0);
         vm.assertEq(c.context(), context);
         assertFaults(0, 0, only(3));
-        vm.assertEq(c.points(3), -250_000);
+        vm.assertEq(c.points(3), -500_000);
     }
 
     /// The remaining proposals are Unscored.

@@ -81,9 +81,9 @@ interface ITasks is IGoverned {
     /// @notice Counts a round that closed through `advance`, which may end or pause the task. Rounds contract only.
     /// @param task The task.
     /// @param isPlayed True for a Final or Rejected round, false for an Aborted one.
-    /// @param hasImproved Whether the round improved the model. A played round that did not is stagnant.
+    /// @param isStagnant Whether a majority of the voters attested less than the minimum improvement.
     /// @param mustPause Whether to pause the task without waiting for the fourth consecutive abort.
-    function countRound(uint64 task, bool isPlayed, bool hasImproved, bool mustPause) external;
+    function countRound(uint64 task, bool isPlayed, bool isStagnant, bool mustPause) external;
 
     /// @notice Resets the count of stagnant rounds after a round was voided. Rounds contract only.
     /// @dev Voiding aborts the open round, so a cancelled task that was waiting for it ends.

@@ -179,14 +179,14 @@ library Rules {
     /// @param digests The digest that each drawn voter attested, or zero if it did not attest.
     /// @param scores The score that each drawn voter attested.
     /// @param minImprovementMicronats The lowest score that counts as an improvement.
-    /// @param isEndedEarly Whether the phase was ended without the missing voters, who then cannot save the model.
     /// @return outcome Final, Rejected or Aborted.
     /// @return aggregateDigest The digest of the new model if the outcome is Final, and zero otherwise.
-    /// @return hasImproved Whether it is Final, and no majority attested that digest with less than the minimum.
-    function decide(bytes32[] memory digests, int32[] memory scores, uint32 minImprovementMicronats, bool isEndedEarly)
+    /// @return isStagnant Whether a majority attested the same digest with less than the minimum. A rejection alone is
+    /// not enough: one of two networks could force it, and have the whole pool paid out.
+    function decide(bytes32[] memory digests, int32[] memory scores, uint32 minImprovementMicronats)
         internal
         pure
-        returns (Phase outcome, bytes32 aggregateDigest, bool hasImproved)
+        returns (Phase outcome, bytes32 aggregateDigest, bool isStagnant)
     {
         bytes32 digest = majorityDigest(digests);
         if (digest == 0) return (Phase.Aborted, 0, false);
@@ -201,10 +201,12 @@ library Rules {
             if (scores[i] < int256(uint256(minImprovementMicronats))) ++belowMinimum;
         }
 
+        isStagnant = isMajority(belowMinimum, digests.length);
         // Half of the voters are enough, but never one alone.
         uint256 minGood = Math.max(2, (digests.length + 1) / 2);
-        if (good >= minGood) return (Phase.Final, digest, !isMajority(belowMinimum, digests.length));
-        return (isEndedEarly || digests.length - bad < minGood ? Phase.Rejected : Phase.Aborted, 0, false);
+        if (good >= minGood) return (Phase.Final, digest, isStagnant);
+        // Two of three decide as they would alone. Among more, the missing voters could have saved the model.
+        outcome = digests.length == 3 || digests.length - bad < minGood ? Phase.Rejected : Phase.Aborted;
     }
 
     /// @notice Returns the entry that makes up more than half of `digests`, or zero if there is none.
@@ -228,24 +230,29 @@ library Rules {
         return int256(ROUND_POINTS * Math.min(weight, proposersWeight) / proposersWeight);
     }
 
-    /// @notice Returns the shares that a played round gives a drawn node: one, none, or minus one.
+    /// @notice Returns the shares that a played round gives a drawn node: its proposal's, less one if it has skipped.
     /// @dev They depend neither on the node's scores nor on whether the round is Final or Rejected, and an unearned
-    /// share goes to nobody. What a node reports therefore never changes its own points.
-    /// @param isProposer Whether it was drawn to propose.
+    /// share goes to nobody. What a node reports therefore never changes its own points in a played round.
+    /// @param isProposalMissing Whether it was drawn to propose, and opened no proposal.
     /// @param hasSkipped Whether it was drawn to vote, and did not reveal or did not attest the majority's aggregate.
     /// @param isSupported Whether at least half of its proposal's judges passed it. That includes a tie of two, which
-    /// may keep the proposal out of the model, but must not let one judge take a rival's pay.
-    /// @param effectMicronats The effect of its proposal.
+    /// may keep the proposal out of the model. A sole judge does decide the pay, or else poison would earn a share.
+    /// @param effectMicronats The effect of its proposal, or 0.
     /// @param tolerance The largest loss increase that an accepted proposal may cause, in micronats.
-    function sharesEarned(bool isProposer, bool hasSkipped, bool isSupported, int32 effectMicronats, uint32 tolerance)
-        internal
-        pure
-        returns (int256)
-    {
-        if (!isProposer) return hasSkipped ? int256(-1) : int256(0);
+    function sharesEarned(
+        bool isProposalMissing,
+        bool hasSkipped,
+        bool isSupported,
+        int32 effectMicronats,
+        uint32 tolerance
+    ) internal pure returns (int256 shares) {
+        // Skipping costs one share per round, which this node has lost already. Otherwise the hub could take back a
+        // network's earlier pay by going on without it.
+        if (isProposalMissing) return 0;
         // The median fails only if a majority of the judges failed it, so a tie costs nothing.
-        if (effectMicronats < -int256(uint256(tolerance))) return -1;
-        return isSupported && !hasSkipped ? int256(1) : int256(0);
+        if (effectMicronats < -int256(uint256(tolerance))) shares = -1;
+        else if (isSupported) shares = 1;
+        if (hasSkipped) --shares;
     }
 
     // --------------------------------------------------------------------------------------------------------- private

@@ -90,15 +90,14 @@ library Settlement {
         emit IRounds.Tallied(task, number, nodes, standings, effects);
     }
 
-    /// @notice Decides the round by its attestations, and stores the new model's digest and whether it has improved.
+    /// @notice Decides the round by its attestations, and stores the new model's digest and whether it is stagnant.
     /// @param round The round, at the end of Attesting.
     /// @param minImprovementMicronats The lowest score that counts as an improvement.
     /// @return outcome Final, Rejected or Aborted.
     function decide(Round storage round, uint32 minImprovementMicronats) external returns (Phase outcome) {
         (bytes32[] memory digests, int32[] memory scores) = _attestations(round);
         Header storage header = round.header;
-        (outcome, header.aggregateDigest, header.hasImproved) =
-            Rules.decide(digests, scores, minImprovementMicronats, round.endedEarly[Phase.Attesting]);
+        (outcome, header.aggregateDigest, header.isStagnant) = Rules.decide(digests, scores, minImprovementMicronats);
     }
 
     /// @notice Stores the points of a played round, and adds them to the groups' balances.
@@ -120,7 +119,7 @@ library Settlement {
             Participant storage node = round.participants[seat.node];
             bool hasSkipped = node.voterRank != 0 && !(node.hasRevealed && node.attestedDigest == aggregateDigest);
             int256 shares = Rules.sharesEarned(
-                node.proposerRank != 0,
+                node.proposerRank != 0 && node.adapterDigest == 0,
                 hasSkipped,
                 node.isSupported,
                 node.effectMicronats,
@@ -190,9 +189,11 @@ library Settlement {
     /// @notice Stores the most serious fault of each drawn node.
     /// @param round The round, whose last phase has ended.
     function recordFaults(Round storage round) external {
+        (bytes32[] memory digests,) = _attestations(round);
+        bytes32 aggregateDigest = Rules.majorityDigest(digests);
         for (uint256 i; i < round.seats.length; ++i) {
             Participant storage participant = round.participants[round.seats[i].node];
-            Fault fault = _fault(round, participant);
+            Fault fault = _fault(round, participant, aggregateDigest);
             if (fault != Fault.None) participant.fault = fault;
         }
     }
@@ -219,7 +220,12 @@ library Settlement {
         }
     }
 
-    function _fault(Round storage round, Participant storage participant) private view returns (Fault) {
+    /// @dev `aggregateDigest` is the digest that a majority of the voters attested, or zero.
+    function _fault(Round storage round, Participant storage participant, bytes32 aggregateDigest)
+        private
+        view
+        returns (Fault)
+    {
         if (participant.standing == Standing.Broken) return Fault.Broken;
 
         if (participant.voterRank != 0 && !participant.hasRevealed) {
@@ -229,6 +235,10 @@ library Settlement {
         }
         if (participant.proposerRank != 0 && participant.adapterDigest == 0) {
             if (_isSilenceAFault(round, participant.seal != 0 ? Phase.Opening : Phase.Training)) return Fault.Silent;
+        }
+        // Another digest counts as silence, because it can abort a round just as well.
+        if (participant.voterRank != 0 && participant.attestedDigest != aggregateDigest) {
+            if (aggregateDigest != 0 && !round.endedEarly[Phase.Attesting]) return Fault.Silent;
         }
         return Fault.None;
     }

@@ -19,6 +19,7 @@ from eth_account import Account
 from typer.testing import CliRunner
 
 from collegium.common.system.files import write_private
+from contracts.api.lifecycle import NetworkTask, Participation, WaitCause
 from contracts.digests import sha256_digest
 from contracts.protocol.governance_actions import Dismiss
 from contracts.protocol.messages import ZERO_ADDRESS, Attestation, Opening, Proposal
@@ -32,6 +33,7 @@ from tests.chain.scripted_nodes import RoundScript, build_adapter
 from tests.support.flower_rig import until
 from tests.support.hub_double import TOKEN_TEXT, HubDouble
 from tests.support.node_settings import set_settings
+from tier_global.daemon.doctor import check_gas
 from tier_global.errors import ChainUnavailableError, NodeRefusalError
 from tier_global.flower.bundle import installed_bundle
 from tier_global.keys import create_key
@@ -517,7 +519,7 @@ def test_node_submits_every_round_message_without_the_hub(
     assert "no round" in submit()
 
 
-def test_a_working_node_answers_an_announced_early_end(
+def test_a_node_that_can_work_answers_an_announced_early_end(
     consortium: ChainConsortium, deployment_file: Path, tmp_path: Path
 ) -> None:
     chain = JsonRpcChainView(consortium.anvil.rpc_url, consortium.deployment)
@@ -525,24 +527,33 @@ def test_a_working_node_answers_an_announced_early_end(
     node = (state := chain.round(task, consortium.open_round(task))).proposers[0]
     init(tmp_path / "node", consortium, deployment_file, node)
     write_private(tmp_path / "node/node.key", consortium.nodes[node].key)
-    consortium.anvil.give_gas(consortium.nodes[node].signer)
+    signer = consortium.nodes[node].signer
+    assert check_gas(chain, signer).state == "note"
+    consortium.anvil.give_gas(signer)
+    assert check_gas(chain, signer).state == "ok"
     config = NodeConfig.load(tmp_path / "node/node.toml")
-    (job := config.state_folder / f"rounds/{task}-1/train-a").mkdir(parents=True)
+
+    def answer(obstacle: WaitCause | None = None) -> str | None:
+        hospitals = {"north": Participation(decision="ready", obstacle=obstacle, since_unix_s=0)}
+        report = NetworkTask(
+            spec_digest=state.parent_digest, task=task, decision="ready", hospitals=hospitals
+        )
+        return answer_early_end(config, chain, task, report)
+
     consortium.submit_phase(task, RoundScript(silent_proposers=[node]))
 
     consortium.send("Rounds", "announceEarlyEnd", task, 1, Phase.TRAINING, key=RELAYER_KEY)
-    assert answer_early_end(config, chain, task) is None, "a node without work delays nobody"
-    (job / "progress.json").write_text('{"stage": "training", "done": 1, "total": 9}')
-    assert answer_early_end(config, chain, task) is not None
+    assert answer("paused") is None, "a paused network delays nobody"
+    assert answer() is not None, "the hub may be holding back its request"
     assert chain.read(int, "Rounds", "earliestEndOf", task) > state.deadline_unix_s
-    assert answer_early_end(config, chain, task) is None
+    assert answer() is None
 
     digest = consortium.artifacts.store(build_adapter(1))
     header = {"node": node, "task": task, "round": 1, "context": state.context}
     opening = Opening(**header, adapter_digest=digest, report_digest=digest)
     with open_node_database(config) as database:
         database.store(StoredProposal(opening=opening, report="", seconds={}), task, 1, state.context)
-    assert answer_early_end(config, chain, task) is not None
+    assert answer() is not None
     assert chain.round(task, 1).awaited == ()
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from fastapi import FastAPI
 
-from contracts.api.lifecycle import NetworkTask, Wait
+from contracts.api.lifecycle import NetworkTask, Wait, find_reported_cause
 from contracts.protocol.governance_actions import Pause, VoidRound
 from contracts.protocol.messages import UNAVAILABLE_SCORE
 from contracts.protocol.phase import Phase
@@ -16,7 +16,6 @@ from orchestrator.chain.projection.lookups import require_round
 from orchestrator.reports.overview import SILENT_NETWORK_S
 from orchestrator.rounds.rules import RoundFailure, explain_failure
 from orchestrator.rounds.tables import AbsenceNote
-from orchestrator.worker.waits import find_reported_cause
 from tests.support.dashboard_scenario import (
     AARE,
     BIRS,

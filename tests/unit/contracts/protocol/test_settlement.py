@@ -107,10 +107,20 @@ def test_a_missing_rival_does_not_raise_the_pay_of_the_others(arrived: tuple[str
     assert settlement.compute_points(votes) == {A: 333_333, B: 333_333, C: 0, D: 0, E: 0}
 
 
-@pytest.mark.parametrize(("score", "units"), [(0, 0), (-LIMIT, -250_000)])
-def test_a_withheld_reveal_forfeits_a_share_and_avoids_no_loss(score: int, units: int) -> None:
+@pytest.mark.parametrize(("score", "units"), [(0, 0), (UNAVAILABLE, -250_000), (-LIMIT, -500_000)])
+def test_a_withheld_reveal_costs_a_share_whatever_the_proposal_earned(score: int, units: int) -> None:
     votes = make_votes({node: [0, 0, 0, score] for node in (A, B, C)}, (A, B, C, D))
     assert settlement.compute_points(votes)[D] == units
+
+
+def test_an_absent_network_loses_only_the_share_of_its_proposal() -> None:
+    votes = Votes(NODES[:4], NODES[:4], (A, B, C), dict.fromkeys((A, B, C), (0, 0, 0)), 100)
+    assert settlement.compute_points(votes)[D] == 0
+
+
+def test_one_of_two_cannot_make_a_round_stagnant() -> None:
+    assert not settlement.is_stagnant([("x", -1), ("x", 5)], 2, 5)
+    assert settlement.is_stagnant([("x", -1), ("x", 4)], 2, 5)
 
 
 def test_a_tie_costs_no_points() -> None:
@@ -137,7 +147,7 @@ def test_two_voters_must_agree(scores: list[int], phase: Phase) -> None:
 @pytest.mark.parametrize(
     ("digests", "scores", "is_stagnant"),
     [
-        ("", [], True),
+        ("", [], False),
         ("xxxx", [-1, -1, -1, LIMIT], True),
         ("xxxx", [4, 4, 4, LIMIT], True),
         ("xxxx", [-LIMIT, -LIMIT, 5, 5], False),
@@ -207,6 +217,11 @@ def test_majority_of_four_voters_finalises_an_aggregate(
         ({"voters": NODES, "last_phase": Phase.OPENING}, {}),
         ({"opened": (A, B, C), "revealed": (A, B, C)}, {D: Fault.UNREVEALED}),
         ({"revealed": (A, B)}, {}),
+        ({"attested": {A: "x", B: "x", C: "x"}}, {D: Fault.SILENT}),
+        ({"attested": {A: "x", B: "x", C: "x", D: "y"}}, {D: Fault.SILENT}),
+        ({"attested": {A: "x", B: "x", C: "y"}}, {}),
+        ({"attested": {A: "x", B: "x", C: "x"}, "ended_early": [Phase.ATTESTING]}, {}),
+        ({"attested": {A: "x", B: "x", C: "x"}, "revealed": (A, B, C)}, {D: Fault.UNREVEALED}),
         ({"tallies": [ProposalTally(A, Standing.BROKEN, -LIMIT)]}, {A: Fault.BROKEN}),
         ({"tallies": [ProposalTally(A, Standing.REFUSED, -LIMIT)]}, {}),
     ],
@@ -215,9 +230,8 @@ def test_worst_fault_counts_and_silence_only_if_the_majority_responded(
     change: dict[str, object], faults: dict[str, Fault]
 ) -> None:
     everyone = dict.fromkeys(("proposers", "voters", "sealed", "opened", "committed", "revealed"), NODES[:4])
-    assert (
-        settlement.find_faults(**everyone | {"last_phase": Phase.ATTESTING, "tallies": ()} | change) == faults
-    )
+    rest = {"last_phase": Phase.ATTESTING, "tallies": (), "attested": {}}
+    assert settlement.find_faults(**everyone | rest | change) == faults
 
 
 def test_results_omit_nodes_without_points_or_faults() -> None:

@@ -16,7 +16,7 @@ DURATIONS = ("training_s", "committing_s", "revealing_s", "attesting_s", "appeal
 @pytest.mark.parametrize("gate", [ZERO_ADDRESS, DEPLOYMENT.treasury])
 def test_changing_any_field_changes_the_digest_and_the_description(gate: str) -> None:
     terms = terms_with(gate=gate)
-    assert len(terms.describe()) == 12
+    assert len(terms.describe()) == 13
     assert all(each.endswith(".") and ". " not in each for each in terms.describe())
     for name, value in terms:
         other = terms_with(**{"gate": gate, name: another(value)})
