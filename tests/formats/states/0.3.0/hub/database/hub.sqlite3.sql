@@ -32,9 +32,9 @@ CREATE TABLE api_tokens (
 	issuers JSON NOT NULL, 
 	UNIQUE (secret_hash)
 );
-INSERT INTO "api_tokens" VALUES(1799100687,'the hub',NULL,1,'e96306e57242675f7e2e171a3dc299ac68fb3c9e6e32c088f2092aec68b267eb','first admin','admin',NULL,NULL,1806876687,'[]');
-INSERT INTO "api_tokens" VALUES(1799100687,'the hub',NULL,2,'ad0d77ae776d7188aa99ad74890f74490d6ed0d4e4dedce195f66c3dc222f59c','first auditor','auditor',NULL,NULL,1806876687,'[]');
-INSERT INTO "api_tokens" VALUES(1799100687,'the hub',NULL,3,'f74610eacff591ac048d1c4dff7ac184ae55993d7f3e03bc94f2c5d8cc3b4256','coordinator','coordinator',NULL,NULL,1806876687,'[]');
+INSERT INTO "api_tokens" VALUES(1799119124,'the hub',NULL,1,'38bb95b2255194bd0abbc3fdeff79f234dcf16dfd1af1de9e762791ca9c821b9','first admin','admin',NULL,NULL,1806895124,'[]');
+INSERT INTO "api_tokens" VALUES(1799119124,'the hub',NULL,2,'3f31c9fe13cbbc64a7e8241e152684ee1b345c42bdb98abffd35809bf5e253d2','first auditor','auditor',NULL,NULL,1806895124,'[]');
+INSERT INTO "api_tokens" VALUES(1799119124,'the hub',NULL,3,'044388e4bb1c8ce6f7b5250b82cf4f2801d91720e17d00ee38da26bde60cf64e','coordinator','coordinator',NULL,NULL,1806895124,'[]');
 CREATE TABLE audit_check (
 	begun_unix_s BIGINT NOT NULL, 
 	checked_rows BIGINT NOT NULL, 
@@ -72,11 +72,11 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1799100687,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'ad11f41cf9a5480c96dee36216ab5038',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0x2e4f80f979014dcfd11bc5898cf43d0ee809462431d7870e775ad4e1292b89bf');
-INSERT INTO "audit_log" VALUES(2,1799100687,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'ad1668b77e104246bf0f5ea3faef3633',NULL,'0x2e4f80f979014dcfd11bc5898cf43d0ee809462431d7870e775ad4e1292b89bf','0x38e85f58abcd6a841c0210f01751708a1f98693a12efbff58d2f34029612d5ea');
-INSERT INTO "audit_log" VALUES(3,1799100687,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'7069dbe7114b41de95f567eddb118410',NULL,'0x38e85f58abcd6a841c0210f01751708a1f98693a12efbff58d2f34029612d5ea','0xda232082949e8b5a74c34a072885f84c3eed3120f9de43683d542897dcbecce6');
-INSERT INTO "audit_log" VALUES(4,1799100687,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'78e3d6c86cfe42a594f8ebe52defd61f',NULL,'0xda232082949e8b5a74c34a072885f84c3eed3120f9de43683d542897dcbecce6','0x14d3f96dc7b0bfb9bbcf9a76068f603c9d028251790525b93cf768c82c4e647e');
-INSERT INTO "audit_log" VALUES(5,1799100687,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'ab02c2f5231547869d2d0b3350be4de0',NULL,'0x14d3f96dc7b0bfb9bbcf9a76068f603c9d028251790525b93cf768c82c4e647e','0x08d8349ce3202936c466266e29c4c3c7832ef12d3f8f9cae5af68afc9cd354eb');
+INSERT INTO "audit_log" VALUES(1,1799119124,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'b612f8ee3870464f976a9eea7c55c524',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0xab5be820a387d48c4f30e8c7ca3cf21febe3bca96f05451910a0d19ada9b8479');
+INSERT INTO "audit_log" VALUES(2,1799119124,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'046252bfee6444ed9815de1e5f70a057',NULL,'0xab5be820a387d48c4f30e8c7ca3cf21febe3bca96f05451910a0d19ada9b8479','0xdaa17031ad0d243a1c640c5354ed00f9cf28d83f3e24c11431d2427876153824');
+INSERT INTO "audit_log" VALUES(3,1799119124,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'fdab2de74a6a468482dbb0be9359192c',NULL,'0xdaa17031ad0d243a1c640c5354ed00f9cf28d83f3e24c11431d2427876153824','0xf1abc4fb0cc99e0a092f70c7c2ab0aafdb74af8730e66b18df578f41cddcf73f');
+INSERT INTO "audit_log" VALUES(4,1799119124,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'8e02ccbfec974244a676d4ff145e4aa9',NULL,'0xf1abc4fb0cc99e0a092f70c7c2ab0aafdb74af8730e66b18df578f41cddcf73f','0xa94d38d2f83bf18e93b8b7ef7b2757fb5dcfb2c95bb81af3bbf8f95223eb1649');
+INSERT INTO "audit_log" VALUES(5,1799119124,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'cd4e42bc189f4f5596ef57c5b3326a7a',NULL,'0xa94d38d2f83bf18e93b8b7ef7b2757fb5dcfb2c95bb81af3bbf8f95223eb1649','0x3961ef11e0198f1447b246a9d1594eb622a1672c895c07c931a255fee9081acd');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -90,14 +90,14 @@ CREATE TABLE chain_blocks (
 	hash VARCHAR(66) NOT NULL, 
 	PRIMARY KEY (number)
 );
-INSERT INTO "chain_blocks" VALUES(1,'0xd922f320fbb5141547e0e64664589bf5721918444884eae8f55d24ccfbc8acb2');
-INSERT INTO "chain_blocks" VALUES(2,'0x2004f5ef6aaf31f8a9fcbd5999aff3abbb66bbee97879d07b133d41ec25e436e');
-INSERT INTO "chain_blocks" VALUES(3,'0xaa3b5ef6a1e292eebbf8561f720fbcf0d8deb87c3266e12faf1f910b050a1dba');
-INSERT INTO "chain_blocks" VALUES(4,'0x65cbf715fbfbbc7a90a37892c265086dc282ec3dfcc0321d4afd2abbfdb6729a');
-INSERT INTO "chain_blocks" VALUES(5,'0x5316e8dd2f263b94e0e336a2cb55c86fbf6a4480fa2d6912ad2dfc8e2d1fe308');
-INSERT INTO "chain_blocks" VALUES(6,'0xe84c14617f196124e6b1c2859e2114d5e5f73603c317b81589de9a67f6185582');
-INSERT INTO "chain_blocks" VALUES(7,'0xfa0e9868c59e34606d18b8b1fc16fca63fd0deb9dd793b84c1716351a3043bb6');
-INSERT INTO "chain_blocks" VALUES(8,'0x6fe99a62c7b455b46e63711df0a8e581766a04426181295959ed1b44867b4376');
+INSERT INTO "chain_blocks" VALUES(1,'0x3e883dcb8901e1b6af8666f8247c1be1276b0d662077fde4bf8aa276086e81a7');
+INSERT INTO "chain_blocks" VALUES(2,'0xd891a8697fa9c30d78e4a7bff5347c747dd1d374ddbc04c230173a50663cb235');
+INSERT INTO "chain_blocks" VALUES(3,'0x5773ab8a8a718fbcac1d8c5b918ee5c0d9585f5aa801c9bb6c3098363cd1659e');
+INSERT INTO "chain_blocks" VALUES(4,'0xd8da2f1da4e73bce61d873e949d317e26f4aec6627bd44e08610a2a2975ec7a8');
+INSERT INTO "chain_blocks" VALUES(5,'0x78d4274afb87927bdfd30463b5b96e11458048697eb939e561ed10a9073d0833');
+INSERT INTO "chain_blocks" VALUES(6,'0x56e96ac90df7f68e86578920ee3422bbae4f1ce850428169d6b1afc7eb897acf');
+INSERT INTO "chain_blocks" VALUES(7,'0xa72602119e6b96a283d8c3689b37ba20c4454ac02474c20c3068830866b2541d');
+INSERT INTO "chain_blocks" VALUES(8,'0xc0998832d264c4442eaf83827fef93f508afb03a387ec597ad20d6d2eb452e51');
 CREATE TABLE chain_cursor (
 	id BIGINT NOT NULL, 
 	number BIGINT NOT NULL, 
@@ -107,7 +107,7 @@ CREATE TABLE chain_cursor (
 	final_number BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-INSERT INTO "chain_cursor" VALUES(1,8,'0x6fe99a62c7b455b46e63711df0a8e581766a04426181295959ed1b44867b4376','0xfa0e9868c59e34606d18b8b1fc16fca63fd0deb9dd793b84c1716351a3043bb6',1799100687,8);
+INSERT INTO "chain_cursor" VALUES(1,8,'0xc0998832d264c4442eaf83827fef93f508afb03a387ec597ad20d6d2eb452e51','0xa72602119e6b96a283d8c3689b37ba20c4454ac02474c20c3068830866b2541d',1799119124,8);
 CREATE TABLE chain_documents (
 	kind VARCHAR(20) NOT NULL, 
 	"key" VARCHAR(100) NOT NULL, 
@@ -117,7 +117,7 @@ CREATE TABLE chain_documents (
 	PRIMARY KEY (kind, "key", block)
 );
 INSERT INTO "chain_documents" VALUES('council','',1,2,'{"changed_block":1,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":null,"pay_weights_percent":{}}');
-INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":"0xCcc91A59CE42731d0c342fCCafe927430b5362cA","pay_weights_percent":{}}');
+INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":"0x9F159F7e8D3996F638CC0B562Abef158C6098A73","pay_weights_percent":{}}');
 CREATE TABLE chain_labels (
 	label VARCHAR(20) NOT NULL, 
 	value VARCHAR(100) NOT NULL, 
@@ -191,8 +191,8 @@ CREATE TABLE event_stream (
 	node VARCHAR(42), 
 	facts JSON NOT NULL
 );
-INSERT INTO "event_stream" VALUES(1,1799100688,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
-INSERT INTO "event_stream" VALUES(2,1799100688,'council.helper_named',NULL,NULL,NULL,'{"helper": "0xCcc91A59CE42731d0c342fCCafe927430b5362cA"}');
+INSERT INTO "event_stream" VALUES(1,1799119125,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
+INSERT INTO "event_stream" VALUES(2,1799119125,'council.helper_named',NULL,NULL,NULL,'{"helper": "0x9F159F7e8D3996F638CC0B562Abef158C6098A73"}');
 CREATE TABLE flower_runs (
 	id INTEGER NOT NULL, 
 	task BIGINT NOT NULL, 
@@ -440,32 +440,32 @@ CREATE TABLE worker_lease (
 	expires_unix_s BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-CREATE INDEX ix_audit_log_task ON audit_log (task);
-CREATE INDEX ix_audit_log_principal ON audit_log (principal);
-CREATE INDEX ix_audit_log_node ON audit_log (node);
 CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
-CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
+CREATE INDEX ix_audit_log_task ON audit_log (task);
+CREATE INDEX ix_audit_log_node ON audit_log (node);
+CREATE INDEX ix_audit_log_principal ON audit_log (principal);
 CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
+CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
 CREATE INDEX ix_grants_token ON grants (token);
 CREATE INDEX ix_chain_documents_block ON chain_documents (block);
-CREATE INDEX ix_chain_documents_replaced ON chain_documents (replaced_block) WHERE replaced_block IS NOT NULL;
 CREATE UNIQUE INDEX ix_chain_documents_current ON chain_documents (kind, "key") WHERE replaced_block IS NULL;
-CREATE INDEX ix_chain_labels_key ON chain_labels (label, "key");
+CREATE INDEX ix_chain_documents_replaced ON chain_documents (replaced_block) WHERE replaced_block IS NOT NULL;
 CREATE INDEX ix_chain_labels_block ON chain_labels (block);
+CREATE INDEX ix_chain_labels_key ON chain_labels (label, "key");
 CREATE INDEX ix_outbox_round ON outbox (task, round);
-CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
 CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
+CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
 CREATE INDEX ix_outbox_status ON outbox (status);
 CREATE INDEX ix_outbox_block_number ON outbox (block_number);
 CREATE INDEX ix_transactions_slot ON transactions (sender, nonce);
 CREATE INDEX ix_event_stream_round ON event_stream (task, round);
 CREATE INDEX ix_enrolments_node ON enrolments (node);
 CREATE INDEX ix_withdrawals_node ON withdrawals (node);
-CREATE INDEX ix_idempotency_keys_account ON idempotency_keys (account);
 CREATE INDEX ix_idempotency_keys_claimed_unix_s ON idempotency_keys (claimed_unix_s);
+CREATE INDEX ix_idempotency_keys_account ON idempotency_keys (account);
 CREATE INDEX ix_flower_runs_round ON flower_runs (task, round);
-CREATE INDEX ix_sessions_user ON sessions (user);
 CREATE INDEX ix_sessions_token ON sessions (token);
+CREATE INDEX ix_sessions_user ON sessions (user);
 CREATE INDEX ix_passkeys_user ON passkeys (user);
 DELETE FROM "sqlite_sequence";
 INSERT INTO "sqlite_sequence" VALUES('api_tokens',3);
