@@ -1,6 +1,8 @@
 """`tests/inventory.txt` lists all that users must learn, so that adding to it is a visible decision."""
 
+import ast
 import json
+from collections import defaultdict
 from collections.abc import Iterator
 from typing import Any
 
@@ -18,6 +20,7 @@ from tests.support.paths import REPOSITORY
 from tier_local.hospital.operations import OPERATIONS as HOSPITAL_OPERATIONS
 
 MAX_COMMANDS = 95
+_PACKAGES = ("collegium", "contracts", "deploy", "orchestrator", "tier_global", "tier_local")
 _DOCUMENTS = (
     versions.TASK_SPEC,
     versions.POLICY,
@@ -89,3 +92,12 @@ def test_there_are_few_commands(pinned: set[str]) -> None:
 def test_every_role_has_the_same_verbs(pinned: set[str], role: str) -> None:
     verbs = ("init", "start", "stop", "status", "doctor", "backup", "restore", "upgrade")
     assert {f"command: {role} {verb}" for verb in verbs} <= pinned
+
+
+def test_a_public_class_name_has_one_meaning() -> None:
+    files = defaultdict(list)
+    for file in (file for package in _PACKAGES for file in (REPOSITORY / package).rglob("*.py")):
+        for node in ast.parse(file.read_bytes()).body:
+            if isinstance(node, ast.ClassDef) and not node.name.startswith("_"):
+                files[node.name].append(file)
+    assert not {name: each for name, each in files.items() if len(each) > 1}
