@@ -3,6 +3,7 @@
 import os
 import socket
 from collections.abc import Mapping
+from contextlib import nullcontext
 from enum import StrEnum
 from importlib.util import find_spec
 from pathlib import Path
@@ -119,9 +120,10 @@ def init(
         )
     owner = None if owner_key_file is None else read_key(owner_key_file)
     make_folder(home, installation.user)
-    summary = run_as_owner(
-        home, setup.NodeSummary, lambda: setup.set_up_node(home, parsed_invite, options, owner)
-    )
+    with installation.audit_invite() if parsed_invite else nullcontext():
+        summary = run_as_owner(
+            home, setup.NodeSummary, lambda: setup.set_up_node(home, parsed_invite, options, owner)
+        )
     config = setup.load_checked_config(settings_file)
     # Only the default location: the node's user can edit node.toml.
     if server_user is not None and config.server_kit == home / setup.SERVER_KIT:

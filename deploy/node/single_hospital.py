@@ -6,6 +6,7 @@ from pathlib import Path
 from collegium.common.cli.output import bad_input
 from collegium.common.machine.commands import make_folder, run_as_owner
 from collegium.common.machine.installation import Installation
+from collegium.common.machine.operations.commands import LocalCaller
 from collegium.common.machine.units import SYSTEM_UNIT_FOLDER, write_units
 from collegium.common.system.settings_file import update_setting
 from deploy.node.setup import certify_local_hospital
@@ -37,7 +38,8 @@ def derive_site_name(network: str) -> str:
 def delegate_decisions(node_file: Path) -> None:
     """Make a node follow its hospital's decisions, unless its settings already say whether it does."""
     if "follows_hospitals" not in NodeConfig.load(node_file).model_fields_set:
-        update_setting(node_file, "follows_hospitals", True)
+        with LocalCaller("node", node_file, None).audited("set follows_hospitals"):
+            update_setting(node_file, "follows_hospitals", True)
 
 
 def certify_site(
@@ -66,7 +68,8 @@ def certify_site(
 
     make_folder(site.home, site.user)
     if not run_as_owner(site.home, bool, set_up):
-        certify_local_hospital(node.file, site.file)
+        with LocalCaller("node", node.file, None).audited(f"certify the hospital {name}"):
+            certify_local_hospital(node.file, site.file)
 
 
 def write_target() -> None:

@@ -191,7 +191,11 @@ class TaskTracker:
                 self._decisions.write(each.key, "done")
 
     def _follow_hospitals(self, tasks: Sequence[TrackedTask]) -> None:
-        """Approve a task for as long as a hospital wants it, unless the operator has decided about it."""
+        """Approve a task for as long as a hospital wants it, unless the operator has decided about it.
+
+        The hospital's audit log has the decision. This process reads the hub's messages, so its unit keeps it
+        from the node's.
+        """
         for each in tasks:
             if (task := each.offer.task) is None or each.offer.is_over or each.decision == "ready":
                 continue
@@ -199,9 +203,11 @@ class TaskTracker:
             is_known = all(own.obstacle != "not_connected" for own in each.hospitals.values())
             if terms and each.is_wanted:
                 if said is None:
+                    log.info("approving task %d, because a hospital has", task)
                     self._decisions.write(task, "approved", terms.digest, is_delegated=True)
             # A new task's first report can still be about the template with the same spec.
             elif said is not None and said.is_delegated and is_known:
+                log.info("withdrawing the approval of task %d, because no hospital wants it", task)
                 self._decisions.delete(task)
 
     def _find_delegated_terms(self, number: int) -> Terms | None:

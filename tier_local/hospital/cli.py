@@ -125,7 +125,8 @@ def init(
     if hospital.api is not None:
         run_as_owner(home, type(None), lambda: ApiStore(file).create_first_token())
     if invited is not None:
-        run_as_owner(home, str, lambda: hospitals.redeem_invite(file, invited, print_status).name)
+        with installation.audit_invite():
+            run_as_owner(home, str, lambda: hospitals.redeem_invite(file, invited, print_status).name)
     key = run_as_owner(home, str, hospital.read_request_fingerprint)
     # Grant access only to the folder given on the command line: the site's user can edit hospital.toml.
     is_access_granted = (

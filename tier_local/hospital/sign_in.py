@@ -19,7 +19,7 @@ from collegium.common.access.oidc import OidcProvider
 from collegium.common.access.single_sign_on import OidcAttempt, OidcIdentity
 from collegium.common.machine.api.routing import get_address
 from collegium.common.machine.api.store import ApiStore
-from collegium.common.machine.api.tokens import NewToken
+from collegium.common.machine.api.tokens import NewToken, Token
 from collegium.common.system.api_settings import OIDC_SECRET_FILE
 from collegium.common.system.files import PrivateFileError, read_private
 from collegium.common.web.addresses import normalize_address
@@ -90,7 +90,15 @@ async def finish_sign_in(request: Request, callback: Callback) -> NewToken:
 async def sign_out(request: Request) -> None:
     """Revoke the caller's token, if it is from single sign-on."""
     if (token := await request.app.state.access.authenticate(request)).is_session:
-        await anyio.to_thread.run_sync(request.app.state.store.revoke_token, token.id)
+        await anyio.to_thread.run_sync(_close_session, request.app.state.store, token)
+
+
+def _close_session(store: ApiStore, token: Token) -> None:
+    action = AuditAction("sign out", correlation_id() or "none")
+    context = AuditContext(lambda: action, f"token {token.id} ({token.name})", token.scope.value)
+    store.audit(context, "started")
+    store.revoke_token(token.id)
+    store.audit(context, "done")
 
 
 def _open_session(store: ApiStore, settings: OidcSettings, user: OidcIdentity) -> NewToken:
@@ -103,6 +111,7 @@ def _open_session(store: ApiStore, settings: OidcSettings, user: OidcIdentity) -
     except NotAllowedError as error:
         store.audit(AuditContext(lambda: action, f"user {name}", reason=error.code), "refused", detail)
         raise
+    store.audit(AuditContext(lambda: action, f"user {name}", scope.value), "started", detail)
     token = store.open_session(name, scope)
     # If this fails, nobody gets the token.
     store.audit(AuditContext(lambda: action, f"token {token.id} ({name})", scope.value), "done", detail)

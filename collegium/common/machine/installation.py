@@ -3,10 +3,12 @@
 import os
 import shlex
 from collections.abc import Iterator, Mapping
+from contextlib import AbstractContextManager, nullcontext
 
 from collegium.common.cli.output import bad_input
 from collegium.common.http.proxies import read_proxy_settings
 from collegium.common.machine.maintenance_cli import InitOptions
+from collegium.common.machine.operations.commands import LocalCaller
 from collegium.common.machine.units import install_units
 from collegium.common.system.api_settings import API_FOLDER, DEFAULT_API_PORTS, FIRST_TOKEN_FILE, ApiSettings
 from collegium.common.system.privileges import resolve_folder
@@ -53,6 +55,12 @@ class Installation:
                     f"setting: edit {self.file}. Names and the server's address are part of the "
                     "certificates, and need a new installation"
                 )
+
+    def audit_invite(self) -> AbstractContextManager[object]:
+        """Log the block as the use of an invite, unless the machine is new and so has no audit log."""
+        if self.is_new:
+            return nullcontext()
+        return LocalCaller(self._machine, self.file, None).audited("use an invite")
 
     def finish(self, units: Mapping[str, str], proxy_url: str | None, api: ApiSettings | None) -> list[str]:
         """Install the units, start them if requested, and return what the operator must be told."""

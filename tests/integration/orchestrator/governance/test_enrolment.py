@@ -17,6 +17,7 @@ from typer.testing import CliRunner, Result
 
 from collegium.cli.main import app as hub_app
 from collegium.common.chain.safe_web3 import Account
+from collegium.common.machine.api.store import ApiStore
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.protocol.invite import Invite
 from contracts.protocol.messages import Domain, Enrolment
@@ -328,6 +329,8 @@ def test_enrolment_through_the_hub_and_node_commands(
     made = run.invoke(node_app, [*init, str(invite_file)])
     assert made.exit_code == 0, made.output
     assert invite.secret not in made.output
+    rows = ApiStore(node / "node.toml").list_events(None, 9).items
+    assert [each.outcome for each in rows] == ["started", "done"]
     account = json.loads(made.stdout)["data"]["address"]
     certificate = node / "federation" / "server" / "startup" / "server.crt"
     fingerprint = subprocess.run(

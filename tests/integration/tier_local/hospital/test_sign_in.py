@@ -5,14 +5,17 @@ import time
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
+from unittest.mock import Mock
 from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 from fastapi.testclient import TestClient
 
 from collegium.common.machine.api.app import create_app
+from collegium.common.machine.api.store import ApiStore
 from collegium.common.machine.api.tokens import SESSION_TTL_S, Scope
 from collegium.common.system.files import write_private
+from collegium.common.web.errors import UnavailableError
 from tests.integration.orchestrator.identity.test_single_sign_on import sign_in_at_provider
 from tests.oidc.provider import CLIENT_SECRET, running_provider
 from tests.support.node_settings import write_hospital_settings
@@ -62,7 +65,8 @@ def test_a_person_gets_the_scope_of_their_group_and_is_named_in_the_log(
     browser.headers["Authorization"] = f"Bearer {response.json()['secret']}"
     assert (browser.put("/v1/pause").status_code, browser.get("/v1/tokens").status_code) == (200, 403)
     rows = browser.get("/v1/audit").json()["items"]
-    assert [(each["operation"], each["principal"]) for each in rows[:2]] == [
+    assert [(each["operation"], each["principal"]) for each in rows[:3]] == [
+        ("sign in", "user olga"),
         ("sign in", "token 1 (olga)"),
         ("pause", "token 1 (olga)"),
     ]
@@ -73,6 +77,22 @@ def test_a_person_gets_the_scope_of_their_group_and_is_named_in_the_log(
         assert browser.get("/v1/token").status_code == 401
     browser.delete(SESSION).raise_for_status()
     assert browser.get("/v1/token").status_code == 401
+
+
+def test_a_session_neither_begins_nor_ends_without_its_audit_row(
+    browser: TestClient, file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = ApiStore(file)
+    secret = browser.put(SESSION, json=visit_provider(browser, "olga")).json()["secret"]
+    browser.headers["Authorization"] = f"Bearer {secret}"
+    with monkeypatch.context() as patch:
+        patch.setattr(ApiStore, "audit", Mock(side_effect=UnavailableError("locked")))
+        assert browser.put(SESSION, json=visit_provider(browser, "olga")).status_code == 503
+        assert browser.delete(SESSION).status_code == 503
+    assert len(store.list_tokens()) == 1
+    browser.delete(SESSION).raise_for_status()
+    last = store.list_events(None, 10).items[-1]
+    assert (last.operation, last.principal, last.outcome) == ("sign out", "token 1 (olga)", "done")
 
 
 def test_a_person_without_a_role_gets_nothing(browser: TestClient, file: Path) -> None:

@@ -8,6 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from collegium.common.machine.api.store import ApiStore
 from collegium.common.system.clock import Clock
 from contracts.api.lifecycle import Decision, HospitalReports, NetworkReports, Participation, Wait, WaitCause
 from contracts.digests import ZERO_DIGEST
@@ -238,6 +239,10 @@ def test_a_failed_signature_keeps_the_stored_approval(node: Node) -> None:
 def test_a_single_hospital_decides_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     delegate_decisions(Node(tmp_path).config.file)
     node = Node(tmp_path)
+    assert [each.outcome for each in ApiStore(node.config.file).list_events(None, 9).items] == [
+        "started",
+        "done",
+    ]
     assert node.follow(VIEW, "offered", "decision") == "offered"
     offer = node.tracker.tasks[0].offer
     assert (offer.terms, [each.party for each in offer.waits if each.cause == "decision"]) == (

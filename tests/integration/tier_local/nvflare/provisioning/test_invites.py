@@ -13,6 +13,7 @@ from typer import Typer
 from typer.testing import CliRunner
 
 from collegium.common.cli.output import CommandError
+from collegium.common.machine.api.store import ApiStore
 from collegium.common.system import forking
 from deploy.consortium.deployed.ports import reserve_port
 from deploy.node import cli as node_cli
@@ -102,6 +103,8 @@ def test_hospital_joins_once_and_renews_its_key(node: Path, tmp_path: Path) -> N
     with signing(node):
         joined = init(site, first)
     assert init(site, first) == joined
+    rows = ApiStore(site / "hospital.toml").list_events(None, 9).items
+    assert [each.outcome for each in rows] == ["started", "done"]
     assert init(tmp_path / "thief", first)["code"] == "invite_used"
     assert read_members(node.with_name("members"))["north"] == joined["key_fingerprint"]
 
