@@ -28,10 +28,27 @@ DEFAULT_NETWORKS = 3
 
 _DEFAULT_EVENT_SHARE = 0.1
 """The share of patients with the event that the estimate assumes if a task states none."""
-_EVENT_VARIANCE, _NON_EVENT_VARIANCE = 0.08, 0.04
-"""Hanley and McNeil's terms (Radiology 143, 1982), at an AUROC of 0.75."""
-_BIN_INFLUENCE = 0.22
-"""The mean squared distance of a fixed bin's rank from that AUROC. It scales the noise on its events."""
+
+
+class _RiskTerms(NamedTuple):
+    """The terms of a risk metric's variance, for a calibrated model with an AUROC of 0.75.
+
+    `bin_influence` is the mean squared influence of a fixed bin's counts, which scales their noise.
+    """
+
+    event_variance: float
+    non_event_variance: float
+    bin_influence: float
+
+
+_RISK_METRICS = {
+    # Hanley and McNeil (Radiology 143, 1982).
+    "auroc": _RiskTerms(0.08, 0.04, 0.22),
+    # These two in units of their useful range, 0 to 2. The nearly empty outer bins have leverage on a slope.
+    "oe_ratio": _RiskTerms(0.25, 0, 0.22),
+    "calibration_slope": _RiskTerms(0.25, 0.25, 2.5),
+}
+"""The other risk metrics are shown if the AUROC is: their intervals are about as wide, or narrower."""
 
 
 class _Score(NamedTuple):
@@ -102,19 +119,19 @@ def estimate_precision(spec: TaskSpec, test_patients: float, hospitals: int) -> 
 
 
 def find_imprecise_metrics(data: Data | None, cohort: CohortStatistics, hospitals: int) -> set[str]:
-    """Return the noisy metrics that are expected to exceed `MAX_WIDTH`. `auroc` stands for all risk metrics.
+    """Return the noisy metrics that are expected to exceed `MAX_WIDTH`.
 
     This reads only the number of patients and the variances of the noise. Without `data`, it assumes the
     default share of events.
     """
-    variances = {name: each.denominator_variance for name, each in cohort.metrics.items()}
-    if cohort.risks:
-        variances["auroc"] = cohort.noise_variance * len(cohort.risks)
-    return {
-        name
-        for name, variance in variances.items()
-        if variance and _estimate_width(data, name, cohort.patients, hospitals, variance) > MAX_WIDTH
+    widths = {
+        name: _estimate_width(data, name, cohort.patients, hospitals, each.denominator_variance)
+        for name, each in cohort.metrics.items()
+        if each.denominator_variance
     }
+    if noise := cohort.noise_variance * len(cohort.risks):
+        widths |= {name: _estimate_risk_width(data, name, cohort.patients, noise) for name in _RISK_METRICS}
+    return {name for name, width in widths.items() if width > MAX_WIDTH}
 
 
 def choose_test_share(spec: TaskSpec, patients: int, hospitals: int) -> float:
@@ -174,11 +191,9 @@ def _list_remedies(spec: TaskSpec, test_patients: float, hospitals: int, patient
 
 def _estimate_width(data: Data | None, metric: str, patients: float, hospitals: int, noise: float) -> float:
     """Apply the delta method, given the noise's variance on the events, or on the metric's denominator."""
-    share, size = _estimate_event_share(data), max(patients, 1e-9)
     if metric == "auroc":
-        events, others = share * size, max(1 - share, 1e-9) * size
-        sampling = _EVENT_VARIANCE / events + _NON_EVENT_VARIANCE / others
-        return 2 * Z_95 * math.sqrt(sampling + _BIN_INFLUENCE * noise * (events**-2 + others**-2))
+        return _estimate_risk_width(data, metric, patients, noise)
+    share, size = _estimate_event_share(data), max(patients, 1e-9)
     if metric in ("c_index", "oe_ratio"):
         size *= share
     if metric == "c_index":
@@ -188,6 +203,13 @@ def _estimate_width(data: Data | None, metric: str, patients: float, hospitals: 
         size = min(size, MAX_GENERATED * max(1, hospitals))
     score = _SCORES.get(metric, _Score())
     return 2 * Z_95 * math.sqrt(score.variance / size + noise * (score.limit**2 + score.mean**2) / size**2)
+
+
+def _estimate_risk_width(data: Data | None, metric: str, patients: float, noise: float) -> float:
+    share, size, terms = _estimate_event_share(data), max(patients, 1e-9), _RISK_METRICS[metric]
+    events, others = share * size, max(1 - share, 1e-9) * size
+    sampling = terms.event_variance / events + terms.non_event_variance / others
+    return 2 * Z_95 * math.sqrt(sampling + terms.bin_influence * noise * (events**-2 + others**-2))
 
 
 def _estimate_event_share(data: Data | None) -> float:

@@ -51,20 +51,18 @@ class CohortResult(ResponseModel):
     def compute(cls, cohort: CohortStatistics, is_part: bool = False, withheld: Collection[str] = ()) -> Self:
         """Compute the metrics of all test patients or, with `is_part`, of some of them.
 
-        `withheld` is the result of `find_imprecise_metrics`.
+        `withheld` is the result of `find_imprecise_metrics`. Without the AUROC, risks have no metric at all.
         """
         patients, records = max(0, cohort.patients), max(0, cohort.records)
         table = RiskTable.from_statistics(cohort)
         if "auroc" in withheld or not table.has_both_outcomes:
             return cls(patients=patients, records=records, metrics=dict(_divide_sums(cohort, withheld)))
+        metrics = table.compute_metrics()
+        metrics |= {"accuracy": table.compute_accuracy(), "loss_nats": table.compute_loss()}
         return cls(
             patients=patients,
             records=records,
-            metrics={
-                **table.compute_metrics(),
-                "accuracy": table.compute_accuracy(),
-                "loss_nats": table.compute_loss(),
-            },
+            metrics={name: each for name, each in metrics.items() if name not in withheld},
             events=round(table.events),
             baselines=table.compute_baselines(),
             curves=table.compute_curves(is_coarse=is_part),

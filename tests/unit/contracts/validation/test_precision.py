@@ -117,6 +117,22 @@ def test_no_luck_of_the_noise_shows_a_metric_of_a_small_study(name, random):
     assert f"~{result.overall.patients}" in str(result)
 
 
+@pytest.mark.parametrize(
+    ("metric", "too_few", "enough"), [("oe_ratio", 440, 640), ("calibration_slope", 1200, 1800)]
+)
+def test_a_calibration_metric_needs_more_patients_than_the_auroc(metric, too_few, enough, random):
+    kind, draw, _ = STUDIES["risk"]
+    small, large = (
+        [validate(kind, draw, patients, random).overall.metrics for _ in range(20)]
+        for patients in (too_few, enough)
+    )
+    assert any("auroc" in each for each in small)
+    assert not any(metric in each for each in small)
+    # Its range is 0 to 2.
+    widths = [(each[metric].high - each[metric].low) / 2 for each in large]
+    assert np.median(widths) == pytest.approx(0.9 * MAX_WIDTH, rel=0.25)
+
+
 def test_the_table_explains_the_dashes_of_a_network_that_has_only_some_metrics(random):
     kind, draw, patients = STUDIES["regression"]
     result = validate(kind, draw, patients, random)
