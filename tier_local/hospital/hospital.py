@@ -8,9 +8,10 @@ import zipfile
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from dataclasses import asdict, dataclass, replace
+from functools import cache, partial
 from itertools import chain, count
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Self, TypeVar
 
 from pydantic import BaseModel, TypeAdapter, ValidationError
 
@@ -110,6 +111,13 @@ _Model = TypeVar("_Model", bound=BaseModel)
 StartCheck = Callable[[SiteFile, TaskSpec], bool]
 """A form of `weights.is_own_start`."""
 HospitalProblem = Literal["not_connected", "not_running", "no_certificate", "paused", "invalid_policy"]
+
+
+class _Patients(NamedTuple):
+    """The hashes of the patients whom records name, and the number of all patients."""
+
+    named: set[bytes]
+    size: int
 
 
 class HospitalStatus(BaseModel):
@@ -484,8 +492,13 @@ class Hospital:
                     return spec
         raise bad_input(f"{len(digests)} tasks are approved for the data set {name}: give one with --spec")
 
-    def review_task(self, spec: TaskSpec, grant: Grant | None = None) -> OfferReview:
-        """Describe a task for the person who decides about it, with a planned grant or else its own."""
+    def review_task(
+        self, spec: TaskSpec, grant: Grant | None = None, records: Path | None = None
+    ) -> OfferReview:
+        """Describe a task for the person who decides about it, with a planned grant or else its own.
+
+        `records` is the file that is about to become the grant's data set.
+        """
         policy = self.read_policy()
         status = (view := self._read_task_view()).summarize(spec.digest, spec)
         details, warnings = describe_task(spec, grant := grant or status.grant), find_risks(spec, policy)
@@ -495,8 +508,9 @@ class Hospital:
             warnings.append(Risk("more_rounds", message))
         if grant:
             granted = details["The approval"] = describe_grant(spec, grant, policy)
+            read_patients = cache(partial(self._read_patients, spec, grant.dataset, records))
             if "validate" in grant.uses:
-                granted["Precision"] = self._predict_precision(spec, grant)
+                granted["Precision"] = self._predict_precision(spec, grant, read_patients().size)
                 warnings += self._find_split_risks(spec, grant)
             if grant.outside_weights:
                 accepted = " and ".join(each.replace("-", " ") for each in grant.outside_weights)
@@ -512,7 +526,7 @@ class Hospital:
                 )
                 warnings.append(Risk("waived_dataset", message))
             elif spec.privacy is not None:
-                outlook, suffices = self._predict_budget(spec, grant, policy)
+                outlook, suffices = self._predict_budget(spec, grant, policy, read_patients().named)
                 granted["Budget"] = outlook
                 if not suffices:
                     warnings.append(Risk("budget_spent", f"The privacy budget {outlook}."))
@@ -623,15 +637,27 @@ class Hospital:
                     )
         return report
 
-    def _predict_budget(self, spec: TaskSpec, grant: Grant, policy: Policy) -> tuple[str, bool]:
+    def _read_patients(self, spec: TaskSpec, dataset: str, file: Path | None) -> _Patients:
+        """Return the patients of a data file, or else of the data set, if that is registered."""
+        if file is None:
+            folder = self.settings.find_datasets().get(dataset)
+            records = list(self._open(folder).read_all()) if folder else []
+            size = len({each.patient or each.identity for each in records})
+            return _Patients({each.patient for each in records if each.patient}, size)
+        from tier_local.learning.tasks.check import read_patient_ids
+
+        identifiers, rows = read_patient_ids(spec.data, file)
+        with consent.open_ledger(self.settings.state_folder) as ledger:
+            return _Patients(set(map(ledger.hash_patient, identifiers)), len(identifiers) or rows)
+
+    def _predict_budget(
+        self, spec: TaskSpec, grant: Grant, policy: Policy, patients: set[bytes]
+    ) -> tuple[str, bool]:
         """Say for how many patients the budget covers a private task, and return whether that is all."""
         assert spec.privacy is not None
-        state, folder = self.settings.state_folder, self.settings.find_datasets().get(grant.dataset)
+        state = self.settings.state_folder
         if privacy_budget.needs_recovery(state):
             return "is unknown, so your site will refuse the task until the budget is recovered", False
-        patients = (
-            {each.patient for each in self._open(folder).read_all() if each.patient} if folder else set()
-        )
         try:
             with lock_egress_log(state) as log, consent.open_ledger(state) as ledger:
                 budgets = patient_budgets.PatientBudgets(
@@ -651,11 +677,9 @@ class Hospital:
         consequence = ". Your site leaves the others out, and tells nobody" if spent else ""
         return f"suffices for {covered}{consequence}", not spent
 
-    def _predict_precision(self, spec: TaskSpec, grant: Grant) -> str:
+    def _predict_precision(self, spec: TaskSpec, grant: Grant, patients: int) -> str:
         """Say what a validation at this hospital could report. It does not know the others' sizes."""
-        folder = self.settings.find_datasets().get(grant.dataset)
-        records = self._open(folder).read_all() if folder else ()
-        patients, subject = len({each.patient or each.identity for each in records}), "your hospital"
+        subject = "your hospital"
         if not patients:
             patients, subject = _EXAMPLE_PATIENTS, f"a hospital with {_EXAMPLE_PATIENTS:,} patients"
         if set(grant.uses).isdisjoint(ROUND_USES):

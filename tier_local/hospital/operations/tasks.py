@@ -131,7 +131,7 @@ def _confirm_approval(
             remedy = "omit --records, or replace them with `collegium hospital dataset`"
             raise bad_input(f"{grant.dataset} has records: {remedy}", "dataset_exists")
         hospital.require_own_data_folder()
-    review = hospital.review_task(spec, grant)
+    review = hospital.review_task(spec, grant, records.save() if records else None)
     print_status(review.describe_fully() + "\n")
     if not yes:
         # Only the approval recomputes the initial adapter, because the site remembers the result.

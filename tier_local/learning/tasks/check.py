@@ -25,7 +25,7 @@ from tier_local.common.files import make_output_folder
 from tier_local.learning.data.cells import parse_patient
 from tier_local.learning.data.dictionary_check import DictionaryCheck, refuse_contradictions
 from tier_local.learning.data.identifiers import Detector, count_identifiers, match_patterns
-from tier_local.learning.data.layout import Header, Layout
+from tier_local.learning.data.layout import PATIENT_COLUMNS, Header, Layout
 from tier_local.learning.data.mapping import NO_MAPPING, SiteMapping
 from tier_local.learning.data.records import (
     HELDOUT_FILE,
@@ -248,6 +248,26 @@ def check_data(
         raise InvalidInputError(f"no record is usable\n{result}")
     result.excluded = _count_by_site(result, unusable)
     return result
+
+
+def read_patient_ids(section: Data, data: DataSource) -> tuple[set[str], int]:
+    """Return the identifiers in the patient column, if there is one, and the number of rows.
+
+    Unlike `check_data`, this needs no base model and no plugin, so it includes unusable rows.
+    """
+    patients, rows = set[str](), 0
+    for file in open_tables(data):
+        header = Header(file)
+        # In a language model's records, a `subject` is more often a topic.
+        found = (
+            [header.find(PATIENT_COLUMNS)] if section.tags.generates_text else header.list_patient_columns()
+        )
+        layout = Layout({"patient": tuple(filter(None, found[:1]))})
+        for cell in layout.read_patient_cells(file).values():
+            with suppress(InvalidRecordError):
+                patients.add(parse_patient(cell))
+        rows += sum(1 for _ in file.rows())
+    return patients, rows
 
 
 def _count_by_site(

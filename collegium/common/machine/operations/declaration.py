@@ -112,7 +112,7 @@ class LocalOnly(Input):
 
 
 class IncomingFile(Protocol):
-    """A caller's file. Nothing is stored until the operation has been audited and asks for it."""
+    """A caller's file. Nothing is stored until the audited operation, or a command's `ask`, saves it."""
 
     def save(self, max_bytes: int = ...) -> Path:
         """Return a private copy, which is deleted when the operation ends. `max_bytes` limits a request."""

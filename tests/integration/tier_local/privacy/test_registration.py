@@ -9,7 +9,9 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
+from typer.testing import CliRunner
 
+from collegium.cli.main import app
 from collegium.common.machine.api.tokens import Scope
 from collegium.common.system.checks import all_pass
 from tests.integration.collegium.common.machine import test_backup
@@ -110,6 +112,17 @@ def test_an_approval_registers_only_the_first_records(site: Site, private: Draft
     assert refusal(site, private) is None
     refused = test_backup.run(*command, "--yes", "--records", file, exit_code=2)
     assert refused["error"]["code"] == "dataset_exists"
+
+
+def test_an_approval_predicts_for_the_patients_of_its_file(site: Site, private: DraftedTask) -> None:
+    file = write_rows(site.home / "upload.jsonl", PATIENT_ROWS * 2)
+    command = ["hospital", "approve", "--spec", private.file, "--dataset=stays", "--config", site.home]
+    shown = CliRunner().invoke(app, [*map(str, command), f"--records={file}"], input="no\n").stderr
+    assert site.hospital.list_datasets() == []
+    test_backup.run(*command, "--yes", "--records", write_rows(file, PATIENT_ROWS))
+    registered = site.hospital.review_task(private.spec).details["The approval"]
+    for name in ("Precision", "Budget"):
+        assert registered[name] in " ".join(shown.split())
 
 
 def with_column(task: DraftedTask, name: str, **entry: Any) -> DraftedTask:
