@@ -76,7 +76,7 @@ def draft(
         bool | None,
         typer.Option(
             "--private/--no-private",
-            help="Train with differential privacy. Default: yes, unless there is both --model and --kind. "
+            help="Train with differential privacy. Default: yes. "
             "Without it, each hospital has to waive it for its data set.",
         ),
     ] = None,
@@ -183,7 +183,7 @@ def draft(
         {
             "task": str(out),
             "copied_values": task.copied_values,
-            "needs_waiver": "privacy" not in task.settings,
+            "needs_waiver": not task.spec.has_noisy_updates,
             "tolerated_dishonest": tolerated,
         },
         f"{fault_tolerance}\n{text}",
@@ -233,14 +233,13 @@ def check(
     record, split = preview_record(loaded.load_kind(), checked, show), None
     if out is not None:
         # A private task groups records by patient. Only a site has a key for hashing their identifiers.
-        is_private = bool(loaded.settings.get("privacy"))
-        patients = checked.patients if is_private else []
+        patients = checked.patients if loaded.spec.isolates_patients else []
         pseudonyms = {each: secrets.token_bytes(16) for each in patients}
         split = write_split(
             checked,
             out,
             [pseudonyms[each] for each in patients],
-            isolates_patients=is_private,
+            isolates_patients=loaded.spec.isolates_patients,
             allow_empty=validates_only,
         )
     text = format_check_report(report := checked.summarize(split, detector))

@@ -130,8 +130,8 @@ def draft(
         subgroups: The columns by which a validation divides the patients, each with its cut points, its
             categories, or None for those of the sample: `{"age": [65, 80], "sex": None}`.
         one_row_per_person: States that no person has two rows, for data without a patient column.
-        private: Whether to train with differential privacy. Default: yes, unless there is both a `model`
-            and a `kind`. Without it, each hospital has to waive differential privacy for its data set.
+        private: Whether to train with differential privacy. Default: yes. Without it, each hospital has
+            to waive differential privacy for its data set.
         epsilon: Its ε, per patient; per record without a patient column. Implies `private`. Default: 8.
         delta: Its δ. Default: 1e-5.
         secure_aggregation: Show each network's server only sums.
@@ -196,14 +196,15 @@ def draft(
                 raise InvalidInputError("--start-from supplies the dictionary, so omit --dictionary")
             entries, groups = layout.get("dictionary", {}), _get_subgroups(start) | groups
     is_default = private is None and epsilon is None
-    epsilon = _choose_epsilon(private, epsilon, delta, by_default=not (model and kind))
+    epsilon = _choose_epsilon(private, epsilon, delta)
     if epsilon and model and not (kind or blocks or config):
         # Noise would drown the gradients of a larger adapter.
         freeze_a |= start is None or (isinstance(start.settings, Lora) and start.settings.freeze_a)
     if is_default and model and epsilon and not freeze_a:
         raise InvalidInputError(
-            "with --blocks, --flockit or --start-from, all of LoRA is trained, and the noise of differential "
-            "privacy may leave little to learn. Choose: pass --private (in Python, private=True), "
+            "with --kind, --blocks, --flockit or --start-from, more of the model is trained, and the noise "
+            "of differential privacy may leave little to learn. "
+            "Choose: pass --private (in Python, private=True), "
             f"or {_OPT_OUT}"
         )
     if trainer != BUILTIN_TRAINER and plugin is None:
@@ -315,17 +316,11 @@ def draft(
     return task
 
 
-def _choose_epsilon(
-    private: bool | None, epsilon: float | None, delta: float | None, *, by_default: bool
-) -> float | None:
+def _choose_epsilon(private: bool | None, epsilon: float | None, delta: float | None) -> float | None:
     """Return the task's ε; None if it has no differential privacy."""
     if private is False and (epsilon, delta) != (None, None):
         raise InvalidInputError("--no-private conflicts with --epsilon and --delta; omit one or the other")
-    if epsilon is None and (by_default if private is None else private):
-        return DEFAULT_EPSILON
-    if epsilon is None and delta is not None:
-        raise InvalidInputError("--delta needs --private or --epsilon")
-    return epsilon
+    return DEFAULT_EPSILON if epsilon is None and private is not False else epsilon
 
 
 def _parse_subgroups(

@@ -308,6 +308,7 @@ def test_other_kinds_and_lora_are_personalized(case: str, tmp_path: Path) -> Non
             rows := sentences,
             kind_data.save_tiny_encoder(tmp_path / "model"),
             kind=case,
+            private=False,
             one_row_per_person=True,
             **options,
         )

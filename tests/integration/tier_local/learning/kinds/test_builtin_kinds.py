@@ -50,11 +50,14 @@ CASES = {
 }
 
 
-def test_a_pretrained_image_model_is_drafted_with_gentler_training(tmp_path: Path) -> None:
+def test_a_pretrained_image_model_needs_a_choice_of_privacy_and_trains_gently(
+    tmp_path: Path,
+) -> None:
     base = kind_data.save_tiny_image_model(tmp_path / "base", "resnet")
-    task = collegium.draft(
-        make_images(40), base, kind="image-classification", one_row_per_person=True, model_cache=tmp_path
-    )
+    options = {"kind": "image-classification", "one_row_per_person": True, "model_cache": tmp_path}
+    with pytest.raises(InvalidInputError, match="--no-private"):
+        collegium.draft(make_images(40), base, **options)
+    task = collegium.draft(make_images(40), base, private=False, **options)
     assert (task.spec.training.learning_rate, task.spec.training.epochs) == (1e-4, 1)
 
 
@@ -65,7 +68,9 @@ def test_an_encoder_reads_notes_whole_up_to_its_context(kind: str, tmp_path: Pat
     def draft(more: int) -> Any:
         extra = {"text": " lung" * more, "words": ["lung"] * more, "tags": ["O"] * more}
         rows = [row | {key: row[key] + extra[key] for key in extra} for row in make_sentences(20)]
-        task = collegium.draft(rows, base, kind=kind, one_row_per_person=True, model_cache=tmp_path)
+        task = collegium.draft(
+            rows, base, kind=kind, private=False, one_row_per_person=True, model_cache=tmp_path
+        )
         return task.spec.data.options["max_tokens"]
 
     assert (draft(0), draft(600)) == (510, 768)

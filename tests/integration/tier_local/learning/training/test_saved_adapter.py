@@ -234,7 +234,8 @@ def test_lora_on_an_encoders_pooler_is_merged_into_it(use_dora: bool, tmp_path: 
     save_tiny_encoder(base := tmp_path / "base")
     # With a pooler, as BERT was published.
     AutoModel.from_pretrained(base).save_pretrained(base)
-    rows, options = make_sentences(80), {"one_row_per_person": True, "model_cache": tmp_path / "cache"}
+    rows = make_sentences(80)
+    options = {"private": False, "one_row_per_person": True, "model_cache": tmp_path / "cache"}
     config = peft.LoraConfig(
         task_type="SEQ_CLS", target_modules="all-linear", use_dora=use_dora, lora_alpha=20
     )
