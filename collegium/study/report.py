@@ -129,11 +129,11 @@ class Study:
         is_complete = cohort.sites == self.validation.sites
 
         def format_size(count: int, terms: int = 1) -> str:
-            margin = shortfall * math.sqrt(terms) if self.spec.privacy else 0
+            margin = shortfall * math.sqrt(terms) if self.spec.has_noisy_counts else 0
             return _format_range(max(0, count - margin), max(0, count + margin))
 
         # A validation counts the test patients with much less noise.
-        is_tested = self.spec.privacy is not None and is_complete
+        is_tested = self.spec.has_noisy_counts and is_complete
         test = overall.patients if is_tested else cohort.test_records
         parts = {
             "training": format_size(cohort.records - cohort.heldout_records - test, 2 if is_tested else 3),
@@ -163,12 +163,13 @@ class Study:
             return text, _format_range(low, high), _format_range(*shares, decimals=1)
 
         tables: list[tuple[str | None, list[tuple[str, str, str]]]] = []
+        has_noise = self.spec.has_noisy_counts
         for name, counts in ((None, cohort.labels), *islice(cohort.features.items(), MAX_FEATURES)):
-            if self.spec.privacy and sum(self._estimate_count_errors(name)) * len(counts) > cohort.records:
+            if has_noise and sum(self._estimate_count_errors(name)) * len(counts) > cohort.records:
                 tables.append((name, []))
                 continue
             # A noisy 0 says no more than another noisy count.
-            bins, rest = [each for each in counts.items() if each[1] or self.spec.privacy], []
+            bins, rest = [each for each in counts.items() if each[1] or has_noise], []
             if len(bins) > _MAX_BINS:
                 bins.sort(key=lambda each: -each[1])
                 bins, rare = bins[: _MAX_BINS - 1], [count for _, count in bins[_MAX_BINS - 1 :]]

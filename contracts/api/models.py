@@ -167,3 +167,8 @@ class ModelCardResponse(ResponseModel):
     privacy: Privacy | None
     privacy_spent: tuple[PrivacySpentResponse, ...]
     limits: tuple[CardLimitation, ...]
+
+    @property
+    def has_noisy_counts(self) -> bool:
+        """Whether hospitals release counts only with noise, as `TaskSpec.has_noisy_counts` says."""
+        return self.privacy is not None

@@ -216,6 +216,11 @@ class TaskSpec(SpecModel):
         return self.privacy is not None
 
     @property
+    def has_noisy_counts(self) -> bool:
+        """Whether sites add noise to their statistics and validations, instead of rounding small cells."""
+        return self.privacy is not None
+
+    @property
     def shares_noise(self) -> bool:
         """Whether a network's server takes each DP-SGD step, on a masked sum of its sites' gradients.
 

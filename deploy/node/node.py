@@ -88,6 +88,12 @@ class NodeOverview(BaseModel):
     ca_fingerprint: str | None
 
 
+class NetworkStatistics(DatasetStatistics):
+    """A network's counts for a task template. With `has_noise`, they carry privacy noise."""
+
+    has_noise: bool
+
+
 class NodeTask(TaskStatus):
     """A task's status at a node, with the facts on chain.
 
@@ -307,7 +313,7 @@ class NodeInstallation:
 
     def report_statistics(
         self, template: str, progress: Callable[[str], None], *, share: bool = True
-    ) -> DatasetStatistics:
+    ) -> NetworkStatistics:
         """Count the hospitals' records for a task template, and with `share` send the hub the sum."""
         with open_operator_client(self.config) as hub:
             spec = TaskSpec.parse(hub.template_spec(template))
@@ -320,7 +326,7 @@ class NodeInstallation:
             with open_operator_client(self.config) as hub:
                 hub.report_statistics(self.config.address, template, statistics)
             Decisions(self.config.file).write(template, "done")
-        return statistics
+        return NetworkStatistics(**dict(statistics), has_noise=spec.has_noisy_counts)
 
     def validate(
         self,

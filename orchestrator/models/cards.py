@@ -7,8 +7,7 @@ from contracts.task.probes import NO_SCORES_NOTICE
 
 LIMITS: dict[CardLimitation, str] = {
     "reports_unchecked": "Training and validation metrics are self-reported and cannot be verified.",
-    "no_clinical_validation": "Scores show a proposal's effect on the voters' own records. They are not a "
-    "clinical validation.",
+    "no_clinical_validation": "The model has not been tested in clinical use.",
     "no_differential_privacy": "The task has no differential privacy, so the model may reveal records.",
     "aggregates_unchecked": "The hub has not recomputed every round of this model. Check it with "
     "`collegium verify`.",
@@ -49,7 +48,7 @@ def render_markdown(card: ModelCardResponse) -> str:
         (
             each.node_name or each.node,
             reported.sites,
-            reported.records or ("withheld for privacy" if card.privacy else "not reported"),
+            reported.records or ("withheld for privacy" if card.has_noisy_counts else "not reported"),
             _number(reported.first_loss_nats),
             _number(reported.last_loss_nats),
         )
@@ -82,13 +81,12 @@ def render_markdown(card: ModelCardResponse) -> str:
 def _validation(card: ModelCardResponse) -> str:
     if (summary := card.model.validation) is None:
         return "None."
-    cohort = f"{summary.patients} test patients at {summary.sites} hospital(s)"
-    cohort += ", with privacy noise" if card.privacy else ""
+    mark, note = ("≈", ", with privacy noise") if card.has_noisy_counts else ("", "")
+    cohort = f"{mark}{summary.patients} test patients at {summary.sites} hospital(s){note}"
     if (metric := summary.metric) is None:
         return f"Too few patients or events for a metric: {cohort}."
-    return (
-        f"{metric.name} {metric.value:.3f} (95 % interval {metric.low:.3f} to {metric.high:.3f}), {cohort}."
-    )
+    interval = f"95 % interval {metric.low:.3f} to {metric.high:.3f}"
+    return f"{metric.name} {mark}{metric.value:.3f} ({interval}), {cohort}."
 
 
 def _privacy(card: ModelCardResponse) -> str:

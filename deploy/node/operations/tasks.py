@@ -23,11 +23,10 @@ from collegium.common.machine.operations.declaration import (
 from collegium.common.system.checks import all_pass, format_checks
 from contracts.api.base import ListPage
 from contracts.api.lifecycle import TaskStatus
-from contracts.api.statistics import DatasetStatistics
 from contracts.digests import Digest
 from contracts.protocol.messages import Approval, Revocation
 from contracts.sanitize import sanitize_line
-from deploy.node.node import NodeInstallation, NodeTask
+from deploy.node.node import NetworkStatistics, NodeInstallation, NodeTask
 from deploy.node.operations.inputs import PAYER_KEY, MessageRelay, TaskId
 from tier_global.daemon.doctor import run_node_checks
 from tier_global.keys import SigningKey
@@ -270,13 +269,15 @@ def refuse_template(node: NodeInstallation, digest: TemplateDigest) -> None:
     node.refuse_task(digest)
 
 
-def _format_statistics(result: DatasetStatistics) -> str:
-    lines = [
-        f"at least {result.records} records, {result.heldout_records} held out, at {result.sites} hospital(s)"
-    ]
+def _format_statistics(result: NetworkStatistics) -> str:
+    mark = "~" if result.has_noise else ""
+    total = f"{mark or 'at least '}{result.records} records"
+    lines = [f"{total}, {mark}{result.heldout_records} held out, at {result.sites} hospital(s)"]
     for name, counts in [("labels", result.labels), *result.features.items()]:
         if counts:
-            lines.append(f"{name}: " + ", ".join(f"{cell} ({count})" for cell, count in counts.items()))
+            lines.append(f"{name}: " + ", ".join(f"{cell} ({mark}{n})" for cell, n in counts.items()))
+    if result.has_noise:
+        lines.append("~: with privacy noise")
     return "\n".join(map(sanitize_line, lines))
 
 
@@ -291,7 +292,7 @@ def report_statistics(
     node: NodeInstallation,
     digest: TemplateDigest,
     share: Annotated[bool, InUrl("Send the totals to the hub.")] = True,
-) -> Deferred[DatasetStatistics]:
+) -> Deferred[NetworkStatistics]:
     """Count the hospitals' records by label and feature, to see whether a task is feasible.
 
     The running node does this once by itself, when all hospitals are ready or have refused.

@@ -10,6 +10,7 @@ from collegium.study.plots import MAX_FOREST_ROWS, Axis, CurvePlots, Forest, For
 from collegium.study.report import Study
 from contracts.api.statistics import DatasetStatistics
 from contracts.task.privacy import DifferentialPrivacy
+from contracts.task.probes import Probes
 from contracts.validation.estimates import Estimate
 from contracts.validation.results import Validation
 from contracts.validation.statistics import (
@@ -32,6 +33,7 @@ MAX_COUNT = (1 << 40) - 1
 NOISE = dict.fromkeys(("noise_multiplier", "vote_noise_multiplier", "statistics_noise_multiplier"), 2.0)
 LIMITS = dict.fromkeys(("max_steps", "max_votes", "max_statistics"), 10)
 PRIVACY = DifferentialPrivacy(unit="patient", epsilon=8, delta=1e-5, sample_rate=0.1, **NOISE, **LIMITS)
+PROBES = Probes(digest=SPEC.digest, size_bytes=9999, records=777)
 
 
 def test_the_report_has_every_item_result_and_digest() -> None:
@@ -74,6 +76,19 @@ def test_the_range_of_a_rare_value_has_its_true_count(
     low, high, min_percent, max_percent = map(float, re.findall(r"[\d.]+", row))
     assert low <= sum(rare) <= high <= low + 120
     assert min_percent <= round(100 * sum(rare) / (20 * 53), 1) <= max_percent
+
+
+@pytest.mark.parametrize(
+    ("privacy", "probes"), [(None, None), (None, PROBES), (PRIVACY, PROBES), (PRIVACY, None)]
+)
+def test_the_methods_name_the_records_that_voters_scored_on(
+    privacy: DifferentialPrivacy | None, probes: Probes | None
+) -> None:
+    spec = SPEC.model_copy(update={"privacy": privacy, "probes": probes})
+    html = Study(spec, Validation.combine({"north": REPORT})).render()
+    methods = html.partition("Use of the data")[2].partition("Recalibration")[0]
+    assert ("validation part" in methods) == spec.votes_on_patients
+    assert ("777" in methods) == (probes is not None)
 
 
 def test_all_text_is_escaped() -> None:

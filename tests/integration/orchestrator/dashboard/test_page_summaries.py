@@ -43,6 +43,7 @@ from orchestrator.dashboard.translator import get_translator
 from orchestrator.database.tables import WarningRecord
 from orchestrator.governance.council.rules import INTENT_PREFIX
 from orchestrator.governance.council.service import GovernanceActionService
+from orchestrator.governance.drafts.service import DraftService
 from orchestrator.governance.enrolment.service import EnrolmentService
 from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.single_sign_on import RoleGrant
@@ -74,7 +75,9 @@ from tests.support.dashboard_showcase import NEWCOMER, add_task_template, report
 from tests.support.memory_consortium import TASK, digest
 from tests.support.orchestrator_double_rig import confirm_link
 from tests.support.orchestrator_rig import COUNCIL_KEYS, DEPLOYMENT, TOKEN
-from tests.support.validation_reports import build_report, sum_metrics
+from tests.support.task_specs import changed
+from tests.support.validation_reports import COHORT, build_report, draw_risks, sum_metrics
+from tests.unit.collegium.test_study_report import PRIVACY
 
 
 def summary_ids(response: httpx.Response) -> list[str]:
@@ -269,6 +272,32 @@ def test_a_validated_model_of_any_kind(scenario: Scenario, hub: Hub) -> None:
         assert model in hub.browser().get("/tasks/1/study-report").text
     for path in ("/tasks", "/models"):
         assert "12.000" in hub.browser().get(path).text
+
+
+def test_a_model_cards_noisy_figures_are_marked(scenario: Scenario, hub: Hub) -> None:
+    scenario.set_up_task(rounds=1)
+    scenario.play_round()
+    model = digest("aggregate 1")
+    each = draw_risks(1000, 0).model_copy(update={"noise_variance": 0.01})
+    hub.services[ValidationService].record(TASK, AARE, build_report(SPEC.digest, model, each=each))
+    summary = visible_text(hub.browser().get(f"/models/{model}").text).partition(message("research-only"))[0]
+    figures = re.findall(r"(.)(?:3,000|\b[\d.]+\s?%(?! (?:CI|interval)))", summary.partition("AUROC")[2])
+    assert figures == ["≈"] * 3
+
+
+@pytest.mark.parametrize("privacy", [None, PRIVACY.model_dump() | {"label_noise_multiplier": 2.0}])
+def test_a_templates_noisy_counts_are_marked(scenario: Scenario, hub: Hub, privacy: Any) -> None:
+    scenario.set_up_task()
+    training = SPEC.training.model_dump(mode="json") | {
+        "site_weights": "equal",
+        "steps": 5,
+        "inner_rounds": 1,
+    }
+    add_task_template(scenario, spec := changed(SPEC, privacy=privacy, training=training))
+    scenario.artifacts.put(spec.digest, [spec.canonical_bytes()])
+    hub.services[DraftService].store_statistics(spec.digest, AARE, COHORT)
+    page = visible_text(hub.browser().get(f"/tasks/new?template={spec.digest}").text)
+    assert {f"≈{count}" in page for count in ("6,150", "600", "895")} == {privacy is not None}
 
 
 def test_two_networks_see_the_only_score(scenario: Scenario, hub: Hub) -> None:
