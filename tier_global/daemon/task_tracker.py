@@ -20,6 +20,7 @@ from contracts.protocol.views import TaskView
 from contracts.sanitize import sanitize_line
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.plugin import MAX_PLUGIN_BYTES
+from contracts.versions import TASK_SPEC
 from tier_global.daemon.retries import EXPECTED_ERRORS, describe_error
 from tier_global.daemon.validation import is_settled, read_delivered, select_deliveries
 from tier_global.node.config import NodeConfig
@@ -191,7 +192,7 @@ class TaskTracker:
                 self._decisions.write(each.key, "done")
 
     def _follow_hospitals(self, tasks: Sequence[TrackedTask]) -> None:
-        """Approve a task for as long as a hospital wants it, unless the operator has decided about it.
+        """Approve a task while the only hospital wants it, unless the operator has decided about it.
 
         The hospital's audit log has the decision. This process reads the hub's messages, so its unit keeps it
         from the node's.
@@ -206,12 +207,12 @@ class TaskTracker:
                     log.info("approving task %d, because a hospital has", task)
                     self._decisions.write(task, "approved", terms.digest, is_delegated=True)
             # A new task's first report can still be about the template with the same spec.
-            elif said is not None and said.is_delegated and is_known:
-                log.info("withdrawing the approval of task %d, because no hospital wants it", task)
+            elif said is not None and said.is_delegated and (is_known or terms is None):
+                log.info("withdrawing the approval of task %d, which followed the hospital's", task)
                 self._decisions.delete(task)
 
     def _find_delegated_terms(self, number: int) -> Terms | None:
-        """Return a task's terms, if the hospitals decide about them."""
+        """Return a task's terms, if the network's only hospital decides about them."""
         terms = self._views[number].terms
         # A hospital approves a spec, so its approval of an earlier task would pass for one of these terms.
         is_repeat = any(
@@ -219,8 +220,13 @@ class TaskTracker:
             for other, view in self._views.items()
             if other < number
         )
-        # Whoever reviews the use of records has no say over the network's collateral.
-        return terms if self._config.follows_hospitals and not (is_repeat or terms.has_money) else None
+        # So would one that it gave under an earlier release, whose contracts' tasks are not among the views.
+        spec = self._specs.get(terms.spec_digest)
+        is_older = spec is not None and spec.schema_version != TASK_SPEC.tag
+        # One hospital must not commit the others, and its reviewer has no say over the network's collateral.
+        has_others = any(len(each.hospitals) > 1 for each in self.tasks)
+        needs_operator = is_repeat or is_older or has_others or terms.has_money
+        return terms if self._config.follows_hospitals and not needs_operator else None
 
     def _read_hub(self) -> None:
         self._hub_waits = {}

@@ -81,9 +81,9 @@ class NodeConfig(BaseModel):
     The node then signs as soon as `min_sites` are ready. The same holds for counting a template's records.
     """
     follows_hospitals: bool = False
-    """Whether the node approves a task once a hospital has, and leaves it when all of them have refused.
+    """Whether the node approves and leaves tasks as its hospital does, while the network has only one.
 
-    `collegium node join` sets it. Paid tasks, and those that repeat a spec, still need your approval.
+    `collegium node join` sets it. You still approve paid tasks, and those with a repeated or older spec.
     """
     delivers_models: bool = True
     """Whether the node sends a task's final model to the hospitals that approved the task."""

@@ -24,7 +24,7 @@ log = logging.getLogger("collegium.node")
 class OperatorDecision(BaseModel):
     """A decision about a task. An approval holds only for the terms with this digest.
 
-    One that `is_delegated` follows the hospitals' decisions, and ends when none of them wants the task.
+    One that `is_delegated` follows the only hospital's decision, and ends when that no longer wants the task.
     """
 
     status: Status

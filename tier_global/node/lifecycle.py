@@ -59,19 +59,24 @@ class TrackedTask(BaseModel):
 
     @property
     def is_wanted(self) -> bool:
-        """Whether the node follows its hospitals, and one of them has approved the task's rounds."""
-        return self.offer.terms is not None and any(
-            # Being disconnected hides that a hospital has approved only statistics.
-            own.decision in ("approved", "ready") and own.obstacle not in ("statistics_only", "not_connected")
-            for own in self.hospitals.values()
+        """Whether the node follows its only hospital, and that has approved the task's rounds."""
+        own = self._followed
+        # Being disconnected hides that a hospital has approved only statistics.
+        return (
+            own is not None
+            and own.decision in ("approved", "ready")
+            and own.obstacle not in ("statistics_only", "not_connected")
         )
 
     @property
     def is_abandoned(self) -> bool:
-        """Whether the node follows its hospitals, and all of them have refused the task."""
-        return self.offer.terms is not None and {own.decision for own in self.hospitals.values()} == {
-            "refused"
-        }
+        """Whether the node follows its only hospital, and that has refused the task."""
+        return self._followed is not None and self._followed.decision == "refused"
+
+    @property
+    def _followed(self) -> Participation | None:
+        is_delegated = self.offer.terms is not None and len(self.hospitals) == 1
+        return next(iter(self.hospitals.values())) if is_delegated else None
 
     def to_status(self, network: str | None, outage: Wait | None) -> TaskStatus:
         """Return the task's status.

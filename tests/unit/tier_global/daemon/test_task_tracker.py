@@ -286,3 +286,37 @@ def test_some_decisions_stay_with_the_operator(case: str, tmp_path: Path) -> Non
     node.chain.read = lambda *_: 2 if case == "repeated" else 1
     view = replace(VIEW, terms=TERMS.model_copy(update={"gate": gate}))
     assert node.follow(view, "ready") == ("refused" if case in ("refused", "revoked") else "offered")
+
+
+@pytest.mark.parametrize(("version", "expected"), [(2, "offered"), (3, "approved")])
+def test_an_approval_from_before_the_upgrade_signs_no_new_terms(
+    version: int, expected: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    spec, node = task_spec(schema=f"collegium.task/{version}"), Node(tmp_path, follows_hospitals=True)
+    view = replace(VIEW, terms=TERMS.model_copy(update={"spec_digest": spec.digest}))
+    own = {spec.digest: Participation(decision="ready", since_unix_s=1)}
+    reports = HospitalReports(sites={"a": own}, connected=("a",))
+    node.network = NETWORK.model_copy(update={"reports": reports})
+    # The hub may withhold the spec at first.
+    for _ in range(2):
+        node.track(lambda _: view)
+        assert not node.tracker.tasks[0].is_due
+    monkeypatch.setattr(TaskTracker, "_download", lambda *_, **__: spec.canonical_bytes())
+    node.track(lambda _: view)
+    assert node.decisions.is_approved(1, view.terms.digest) == (expected == "approved")
+    assert node.track(lambda _: view) == expected
+
+
+@pytest.mark.parametrize("was_approved", [False, True])
+def test_a_second_hospital_returns_the_decision_to_the_operator(was_approved: bool, tmp_path: Path) -> None:
+    node = Node(tmp_path, follows_hospitals=True)
+    node.follow(VIEW, "ready" if was_approved else "offered")
+    own = {TERMS.spec_digest: Participation(decision="ready", since_unix_s=1)}
+    reports = HospitalReports(sites={"b": own}, connected=("b",))
+    node.network = NetworkReports(sites=("a", "b"), training_sites=("a", "b"), min_sites=1, reports=reports)
+    node.track(lambda _: VIEW)
+    assert was_approved or node.decisions.read(1) is None
+    node.track(lambda _: VIEW)
+    assert (node.track(lambda _: VIEW), node.tracker.tasks[0].offer.terms) == ("offered", None)
+    node.follow(VIEW, "ready")
+    assert node.follow(VIEW, "ready") == "approved", "the network has one hospital again"
