@@ -80,12 +80,13 @@ class HubMaintenance:
             if read_schema_revision(settings) == revision:
                 file.write_bytes(before)
             raise
-        if not settings.deployment_file.exists():
-            yield (
-                "Next: deploy new contracts with `collegium hub init --member ADDRESS --threshold N`. "
-                "Then invite every network again."
-            )
-        yield "Next: `systemctl daemon-reload` if systemd runs the hub, then restart the hub."
+        restart = "`systemctl daemon-reload` if systemd runs the hub, then restart the hub."
+        if settings.deployment_file.exists():
+            yield f"Next: {restart}"
+        else:
+            yield "The hub cannot start before it has new contracts."
+            yield "Next: deploy them with `collegium hub init --member ADDRESS --threshold N`."
+            yield f"Then: {restart} Invite every network again."
 
 
 def _select(given: Path | None) -> None:

@@ -8,6 +8,7 @@ import json
 import shutil
 from contextlib import closing
 from pathlib import Path
+from typing import Any
 
 from sqlalchemy import delete, select
 
@@ -41,19 +42,23 @@ _DEPLOYMENT_FILE = "deployment.json"
 
 def require_ended_tasks(settings: Settings) -> None:
     """Raise `CommandError` if the old contracts have a task that has not ended."""
-    query = select(DOCUMENTS.c.body).filter_by(kind="task", replaced_block=None)
-    engine = open_engine(settings.database_url)
-    try:
-        with acting_as(find_service_user(settings)), engine.connect() as connection:
-            tasks = list(map(json.loads, connection.scalars(query)))
-    finally:
-        engine.dispose()
+    tasks = _load_documents(settings, "task")
     if running := ", ".join(str(each["task"]) for each in tasks if each["ended_unix_s"] is None):
         raise bad_input(
             f"this release needs new contracts, but task(s) {running} of the old ones have not ended: "
             "finish or cancel them with the earlier release",
             "open_tasks",
         )
+
+
+def awaits_new_contracts(settings: Settings) -> bool:
+    """Return whether `retire_contracts` has finished, and no contracts have been deployed since."""
+    if settings.deployment_file.exists() or not any(
+        settings.state_folder.glob(f"contracts-*/{_DEPLOYMENT_FILE}")
+    ):
+        return False
+    # Otherwise the hub has lost the deployment file of its new contracts.
+    return not _load_documents(settings, "council")
 
 
 def retire_contracts(settings: Settings, version: int) -> steps.StatusLines:
@@ -81,6 +86,17 @@ def retire_contracts(settings: Settings, version: int) -> steps.StatusLines:
         entry = build_local_context("retire_contracts").entry("done", SystemClock().now_unix_s())
         unit[AuditRepository].append(entry)
     settings.deployment_file.unlink()
+
+
+def _load_documents(settings: Settings, kind: str) -> list[dict[str, Any]]:
+    """Return the projection's current values of a kind, under any release's schema."""
+    query = select(DOCUMENTS.c.body).filter_by(kind=kind, replaced_block=None)
+    engine = open_engine(settings.database_url)
+    try:
+        with acting_as(find_service_user(settings)), engine.connect() as connection:
+            return list(map(json.loads, connection.scalars(query)))
+    finally:
+        engine.dispose()
 
 
 def _write_archive(settings: Settings, archive: Path) -> steps.StatusLines:

@@ -12,7 +12,7 @@ from deploy.hub.builtin_chain.service import ensure_chain_runs
 from deploy.hub.folders import make_folders
 from deploy.hub.init import lock_hub
 from deploy.hub.restore import require_stopped
-from deploy.hub.retirement import require_ended_tasks, retire_contracts
+from deploy.hub.retirement import awaits_new_contracts, require_ended_tasks, retire_contracts
 from orchestrator.cli.server import audit_local_operation, require_no_restore
 from orchestrator.cli.system_users import find_service_user
 from orchestrator.migrations.revision import revisions
@@ -41,16 +41,16 @@ def upgrade(settings: Settings, config: Path, request: BackupRequest | None) -> 
         require_no_restore(settings)
         if (revision := steps.read_schema_revision(settings)) is None:
             raise bad_input("the database is empty: run `collegium hub init`", "no_hub")
-        if version := find_earlier_version(settings.read_deployment_file()):
-            if request is not None:
-                message = (
-                    "this release cannot restore a hub with these contracts, so it archives them: omit --out"
-                )
-                raise bad_input(message, "bad_usage")
+        is_retired = revision == revisions()[-1] and awaits_new_contracts(settings)
+        version = None if is_retired else find_earlier_version(settings.read_deployment_file())
+        if request is not None and (is_retired or version):
+            message = "this release archives the old contracts, and backs up only a hub with new ones"
+            raise bad_input(f"{message}: omit --out", "bad_usage")
+        if version:
             require_stopped(settings)
             require_ended_tasks(settings)
             yield from retire_contracts(settings, version)
-        else:
+        elif not is_retired:
             yield from _migrate(settings, config, request, is_due=revision != revisions()[-1])
         make_folders(settings)
         yield from steps.ensure_certificates(settings, config)

@@ -65,7 +65,14 @@ def test_a_hub_archives_earlier_contracts(release: str, tmp_path: Path) -> None:
         revision = execute(database, "SELECT * FROM alembic_version")
         with patch.object(retirement, "open_database", side_effect=bad_input("interrupted")):
             run("hub", "upgrade", exit_code=2)
+        with patch.object(steps, "ensure_certificates", side_effect=bad_input("interrupted")):
+            run("hub", "upgrade", exit_code=2)
+        run("hub", "upgrade", "--out", tmp_path / "backup", "--recipient", RECIPIENT, exit_code=2)
         run("hub", "upgrade")
+        # Once new contracts are indexed, a missing deployment file is an error again.
+        execute(database, "INSERT INTO chain_documents VALUES ('council', '', 3, NULL, '{}')")
+        run("hub", "upgrade", exit_code=2)
+        execute(database, "DELETE FROM chain_documents WHERE kind = 'council'")
     (archive,) = home.glob("contracts-*")
     assert (archive / "deployment.json").read_bytes() == deployment
     assert (archive / artifact.relative_to(home)).read_bytes() == b"model"

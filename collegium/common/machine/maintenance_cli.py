@@ -144,7 +144,7 @@ def build_maintenance_app(
         import collegium
 
         notices = _report(load().upgrade(load().find_settings(config), _parse_request(out, recipient)))
-        text = f"The {role} is ready to start with Collegium {collegium.__version__}."
+        text = f"The {role} is upgraded to Collegium {collegium.__version__}."
         return CommandResult({"version": collegium.__version__, "notices": notices}, text)
 
     return app
