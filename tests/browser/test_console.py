@@ -63,6 +63,12 @@ class Console:
     def count_printed_pages(self) -> int:
         return len(re.findall(rb"/Type\s*/Page\b", self.page.pdf(format="A4")))
 
+    def read_printout(self) -> str:
+        self.page.emulate_media(media="print")
+        text = self.page.locator("main").inner_text()
+        self.page.emulate_media(media="null")
+        return text
+
     def download(self, button: str) -> list[str]:
         """Press a button, and return the names in the archive that the browser saves."""
         with self.page.expect_download(timeout=JOB_TIMEOUT_MS) as started:
@@ -110,7 +116,8 @@ def test_a_reviewer_approves_and_refuses(console: Console, task: DraftedTask) ->
     console.sign_in(Scope.REVIEW)
     console.check("sepsis")
     console.visit("sepsis")
-    console.check(PURPOSE, "aurora", "lactate", "ε = 8")
+    console.check(PURPOSE, "aurora", "lactate", "ε = 8", "share_status")
+    assert "Expires" not in console.read_printout()
     summary = hospital.review_task(hospital.find_offer(digest)).summary
     expect(page.locator("main dd:visible")).to_have_text(list(summary.values()))
     assert console.count_printed_pages() <= 2
@@ -126,6 +133,8 @@ def test_a_reviewer_approves_and_refuses(console: Console, task: DraftedTask) ->
     page.get_by_label("Statistics").check()
     console.press("Review the approval")
     console.check("Expires", "400 records")
+    assert "Expires" in console.read_printout()
+    assert console.count_printed_pages() <= 2
     assert not hospital.read_policy().approves(digest)
     console.press("Approve")
     console.await_job("Change the decision")
@@ -229,6 +238,9 @@ def test_a_single_hospital_takes_a_lora_task_from_offer_to_download(console: Con
     page.get_by_label("base model's publisher").check()
     console.press("Review the approval")
     console.press("Waive differential privacy")
+    expect(page.get_by_role("button", name="Approve", exact=True)).to_be_visible()
+    assert "consortium's terms" in console.read_printout()
+    assert console.count_printed_pages() <= 2
     console.press("Approve")
     console.await_job("Next step")
     page.get_by_label("Records", exact=True).set_input_files(world.hospital(1) / "train.jsonl")

@@ -90,6 +90,7 @@ from tier_local.site.policy.task_review import (
     Facts,
     Risk,
     describe_grant,
+    describe_status_sharing,
     describe_task,
     find_reliance_risks,
     find_risks,
@@ -101,7 +102,6 @@ if TYPE_CHECKING:
     from tier_local.learning.evaluation.leakage_audit import LeakageAudit
     from tier_local.learning.tasks.check import CheckResult
 
-_EXPORT_FILE = "export.zip"
 _SECONDS_BETWEEN_PROGRESS = 5.0
 _EXAMPLE_PATIENTS = 1000
 _PROVENANCE_FOLDER = "dataset-checks"
@@ -502,6 +502,7 @@ class Hospital:
         policy = self.read_policy()
         status = (view := self._read_task_view()).summarize(spec.digest, spec)
         details, warnings = describe_task(spec, grant := grant or status.grant), find_risks(spec, policy)
+        details["What is sent"]["Your status"] = describe_status_sharing(policy)
         offer, planned_rounds = view.inbox.offers.get(spec.digest), approval.count_planned_rounds(spec)
         if offer and offer.rounds > (grant.rounds if grant else planned_rounds):
             message = f"The network announces {offer.rounds} rounds. To take part, approve that many."
@@ -827,12 +828,13 @@ class Hospital:
         self._require_plugin(run.spec)
         progress(f"recalibrating {adapter or run.default_adapter}")
         fitted = run.recalibrate(file, mapping=mapping.to_tables(), adapter=adapter)
-        self.get_export_file(digest).unlink(missing_ok=True)
+        for export in run.folder.glob("export*.zip"):
+            export.unlink()
         return fitted
 
-    def get_export_file(self, digest: str) -> Path:
-        """Return where `export_model` puts a task's model."""
-        return self._get_results_folder(digest) / _EXPORT_FILE
+    def get_export_file(self, digest: str, adapter: str) -> Path:
+        """Return where `export_model` puts one of a task's models."""
+        return self._get_results_folder(digest) / f"export-{adapter}.zip"
 
     def require_exportable(self, digest: str, adapter: str | None) -> None:
         """Raise unless the hospital has this model. Before `personalize`, it has only the delivered one."""
@@ -844,26 +846,25 @@ class Hospital:
 
     def export_model(
         self, digest: str, adapter: str | None, progress: Callable[[str], None], *, merged: bool
-    ) -> None:
-        """Export one of the hospital's own models, or without those the delivered one, as a zip archive."""
+    ) -> str:
+        """Export one of the hospital's own models, or else the delivered one, and return the model's name."""
         from tier_local.learning.models import model_cache
         from tier_local.learning.run import Run
 
         self.require_exportable(digest, adapter)
-        target, cache = self.get_export_file(digest), self.settings.model_cache
+        cache = self.settings.model_cache
         with tempfile.TemporaryDirectory() as scratch:
             if self._has_results(digest):
-                run = Run.load(target.parent, cache)
+                run = Run.load(self.find_results(digest), cache)
+                name = adapter or run.default_adapter
             else:
-                run, adapter = (
-                    Run.create(Path(scratch, "run"), self.find_offer(digest), model_cache=cache),
-                    None,
-                )
+                run = Run.create(Path(scratch, "run"), self.find_offer(digest), model_cache=cache)
+                name, adapter = SHARED, None
                 run.add_adapter(FEDERATED, mmap_chunks(self._iter_final_model(run.spec)))
             self._require_plugin(run.spec)
-            progress(f"exporting {adapter or run.default_adapter}")
+            progress(f"exporting {name}")
             # After a failure, nobody must take an earlier export for this one.
-            target.unlink(missing_ok=True)
+            (target := self.get_export_file(digest, name)).unlink(missing_ok=True)
             base, model = None, run.spec.base_model
             if not (merged or run.spec.adapter.method == "full" or model.source.kind == "hub"):
                 # Under its bare name, PEFT would load whatever Hugging Face has that is called so.
@@ -878,6 +879,7 @@ class Hospital:
             with atomic_writer(target, is_private=True) as file, zipfile.ZipFile(file, "w") as archive:
                 for path in sorted(exported.rglob("*")):
                     archive.write(path, path.relative_to(exported))
+        return name
 
     def fetch_model(self, spec: TaskSpec, copy: Path | None, progress: Callable[[str], None]) -> Path | None:
         """Download a task's base model, or take it from `copy`; verify it, and return its folder."""

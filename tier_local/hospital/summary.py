@@ -9,7 +9,7 @@ from contracts.sanitize import quote
 from contracts.task import TaskSpec
 from contracts.task.base_model import NoSource
 from tier_local.site.policy.schema import ROUND_USES, Dataset, Grant, Policy, find_privacy_gap
-from tier_local.site.policy.task_review import Facts, count_numbers
+from tier_local.site.policy.task_review import Facts
 
 
 @dataclass(frozen=True)
@@ -64,36 +64,27 @@ class TaskSummary:
 
     def _describe_egress(self) -> str:
         spec, privacy = self.spec, self.spec.privacy
-        updates = f"changes to the model ({count_numbers(spec):,} numbers at a time)"
         votes = "evaluate" in self.uses and spec.votes_on_patients
         candidates = {
-            updates: "train" in self.uses,
+            "changes to the model": "train" in self.uses,
             "training statistics": "train" in self.uses and privacy is None,
-            "scores for proposed models (which also go on a blockchain)": votes,
-            "counts of records": "statistics" in self.uses
+            "scores for proposed models (also put on a blockchain)": votes,
+            "counts of each label and of each feature's values": "statistics" in self.uses
             and (privacy is None or privacy.max_statistics > 0),
-            "measurements of the model's accuracy": ("validate" in self.uses and spec.can_validate)
+            "the model's accuracy": ("validate" in self.uses and spec.can_validate)
             or (votes and spec.reports_accuracy),
         }
-        status = "your name and your state in the task, such as ready or paused"
-        if self.policy.share_status:
-            status = f"the hub's admins and auditors see {status}, unless your policy turns share_status off"
-        else:
-            status = f"only your network sees {status}, but the hub sees the network's own"
         if not (results := [name for name, is_sent in candidates.items() if is_sent]):
-            return f"Nothing that is computed from your records leaves the hospital; {status}."
-        server = "your network's server"
+            return "Nothing that is computed from your records leaves the hospital."
+        network = "your network's server"
         if "train" in self.uses and spec.training.workflow != "fedavg":
-            server += " and its other hospitals"
-        later = "the consortium's hub, other networks and validators"
+            network += " and its other hospitals"
+        later = "the consortium and whoever audits it"
         if self.policy.destinations:
             later += f" (or to {' or '.join(self.policy.destinations)}, which your policy permits)"
         noise = "with added noise" if privacy else "without noise"
-        listed = " and ".join(filter(None, (", ".join(results[:-1]), results[-1])))
-        return (
-            f"Your records stay here, but results computed from them {noise} go to {server}, and from there "
-            f"to {later}: {listed}; {status}."
-        )
+        listed = ", and ".join(filter(None, (", ".join(results[:-1]), results[-1])))
+        return f"Your records stay here, but this goes {noise} to {network}, and on to {later}: {listed}."
 
     def _describe_protection(self) -> str:
         spec, grant = self.spec, self.grant
@@ -113,9 +104,9 @@ class TaskSummary:
         odds = math.exp(privacy.epsilon)
         percent = math.ceil(10_000 * (odds + privacy.delta) / (odds + 1)) / 100
         sentence = (
-            f"The noise limits what this task reveals about one {privacy.unit} (differential privacy with "
-            f"ε = {privacy.epsilon:g}): in the worst case, a guess whether that {privacy.unit} was "
-            f"included is right {percent:g}% of the time, where 50% is a coin toss"
+            f"With this task's noise (differential privacy, ε = {privacy.epsilon:g}), an attacker who knows "
+            f"all other records guesses right at most {percent:g}% of the time whether one {privacy.unit} "
+            "was included, where 50% is a coin toss"
         )
         limits = []
         if privacy.unit == "record":
@@ -130,4 +121,5 @@ class TaskSummary:
             limits.append(
                 "other tasks may reveal more, because you have waived that protection for this data"
             )
-        return "; ".join([sentence, *limits]) + "."
+        advice = "to see what known attacks achieve on your data, ask your operator for a leakage audit"
+        return "; ".join([sentence, *limits, advice]) + "."

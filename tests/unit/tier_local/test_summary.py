@@ -13,7 +13,7 @@ from tier_local.hospital.summary import TaskSummary
 from tier_local.site.policy.approval import build_grant, with_dataset
 from tier_local.site.policy.defaults import build_default_policy
 from tier_local.site.policy.schema import Dataset, parse_policy
-from tier_local.site.policy.task_review import describe_task
+from tier_local.site.policy.task_review import describe_status_sharing, describe_task
 
 POLICY = parse_policy(json.dumps(build_default_policy("north")))
 CHAT = task_spec(data={"kind": "chat", "max_tokens": 96}, purpose="Draft letters.")
@@ -46,7 +46,7 @@ def test_every_kind_gets_five_sentences_without_raw_data_structures(kind: str) -
 
 
 def test_only_what_is_granted_is_said_to_leave() -> None:
-    words = {"train": "6 numbers", "evaluate": "scores", "statistics": "counts", "validate": "accuracy"}
+    words = {"train": "changes", "evaluate": "scores", "statistics": "counts", "validate": "accuracy"}
     for use, word in words.items():
         assert [each for each in words.values() if each in summarize(CHAT, use)[3]] == [word]
     assert "scores" not in summarize(make_private(CHAT))[3], "a private task never votes on patients"
@@ -59,9 +59,9 @@ def test_protection_is_claimed_only_with_noise_and_with_its_limits() -> None:
     plain = summarize(private)[4]
     assert "73.11%" in plain
     for limited in (summarize(private, is_waived=True), summarize(private, relies_on=["east"])):
-        assert limited[4].startswith(plain.removesuffix(".") + "; ")
-    assert ";" in summarize(make_private(CHAT, unit="record", epsilon=1))[4]
-    assert ";" in summarize(make_private(CHAT, unit="patient", epsilon=20))[4]
+        assert set(limited[4].split("; ")) > set(plain.split("; "))
+    for unit, epsilon in (("record", 1), ("patient", 20)):
+        assert summarize(make_private(CHAT, unit=unit, epsilon=epsilon))[4].count(";") > plain.count(";")
 
 
 def test_the_review_names_the_accuracy_of_votes_and_who_sees_the_status() -> None:
@@ -70,5 +70,8 @@ def test_the_review_names_the_accuracy_of_votes_and_who_sees_the_status() -> Non
     assert "accuracy" not in summarize(make_private(spec), "evaluate")[3]
     for is_shared in (True, False):
         policy = POLICY.model_copy(update={"share_status": is_shared})
-        text = TaskSummary(spec, "aurora", policy, ["train"], None).to_facts()["What leaves, and to whom"]
-        assert ("auditors" in text) == is_shared
+        assert ("auditors" in describe_status_sharing(policy)) == is_shared
+
+
+def test_what_leaves_is_said_briefly() -> None:
+    assert len(summarize(make_private(CHAT))[3].split()) < 45

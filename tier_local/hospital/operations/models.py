@@ -33,8 +33,9 @@ from tier_local.learning.models import model_cache as base_models
 IMPORT_FOLDER = "import"
 """The folder, next to `hospital.toml`, from which the API takes base models that cannot be downloaded."""
 
+ModelName = Literal["personalized", "shared", "alone"]
 OwnModel = Annotated[
-    Literal["personalized", "shared", "alone"] | None,
+    ModelName | None,
     InUrl("The hospital's model: personalized, shared or alone. Default: the one that `personalize` chose."),
 ]
 ModelCache = Annotated[
@@ -47,6 +48,12 @@ class CachedModel(BaseModel):
 
     digest: str
     folder: Path | None
+
+
+class ExportedModel(BaseModel):
+    """The model that was exported, by the name with which to download it."""
+
+    adapter: str
 
 
 class RecalibrationResult(BaseModel):
@@ -213,7 +220,7 @@ def recalibrate_model(
 ) -> Deferred[RecalibrationResult]:
     """Fit a model's risks to a file of patients who neither train nor test it. Nothing is sent.
 
-    The latest export is deleted, so export again.
+    The task's exports are deleted, so export again.
     """
     hospital.find_results(digest)
     own = SiteMapping.parse(mapping)
@@ -238,35 +245,45 @@ def recalibrate_run(
     return RecalibrationResult(calibration=fitted)
 
 
+def _export(
+    hospital: Hospital, digest: str, adapter: str | None, merged: bool, progress: Callable[[str], None]
+) -> ExportedModel:
+    return ExportedModel(adapter=hospital.export_model(digest, adapter, progress, merged=merged))
+
+
 @Operation(
     route="POST /v1/tasks/{digest}/export",
     command="model DIGEST --export",
     scope=Scope.POLICY,
     audit="export the model of task {digest}",
-    output=lambda hospital, digest: f"wrote {hospital.get_export_file(digest)}",
+    output=lambda result, hospital, digest: f"wrote {hospital.get_export_file(digest, result.adapter)}",
 )
 def export_model(
     hospital: Hospital,
     digest: TaskDigest,
     adapter: OwnModel = None,
     merged: Annotated[bool, InUrl("Merge the adapter into the base model.")] = False,
-) -> Deferred[None]:
+) -> Deferred[ExportedModel]:
     """Export a task's model for PEFT, Transformers or ONNX, as a zip archive.
 
     Before `personalize`, that is the shared model which the network has delivered.
     """
     hospital.require_exportable(digest, adapter)
-    return Deferred(partial(hospital.export_model, digest, adapter, merged=merged))
+    return Deferred(partial(_export, hospital, digest, adapter, merged))
 
 
 @Operation(
     route="GET /v1/tasks/{digest}/export",
     command=None,
     scope=Scope.POLICY,
-    audit="download the model of task {digest}",
+    audit="download the {adapter} model of task {digest}",
 )
-def download_export(hospital: Hospital, digest: TaskDigest) -> Path:
-    """Download the latest export. The model can reveal records: keep it in the hospital."""
-    if not (file := hospital.get_export_file(digest)).exists():
-        raise UnknownItemError(f"export a model first: POST /v1/tasks/{digest}/export")
+def download_export(
+    hospital: Hospital,
+    digest: TaskDigest,
+    adapter: Annotated[ModelName, InUrl("The model that you have exported.")],
+) -> Path:
+    """Download a model's latest export. The model can reveal records: keep it in the hospital."""
+    if not (file := hospital.get_export_file(digest, adapter)).exists():
+        raise UnknownItemError(f"export it first: POST /v1/tasks/{digest}/export?adapter={adapter}")
     return file

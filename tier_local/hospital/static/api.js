@@ -18,7 +18,7 @@ async function send(url, method = "GET", content = undefined) {
     },
     body: isJson ? JSON.stringify(content) : content,
     // Records and models can take long to transfer.
-    signal: AbortSignal.timeout(content instanceof Blob || url.endsWith("/export") ? 3_600_000 : 120_000),
+    signal: AbortSignal.timeout(content instanceof Blob || url.includes("/export?") ? 3_600_000 : 120_000),
   }).catch(() => {
     throw new Error("The hospital's API did not respond. Reload the page to see the current state.");
   });

@@ -65,9 +65,10 @@ function buildActions(task, isCompared, isOutdated, refresh) {
   const path = `tasks/${task.spec_digest}`;
   const status = el("div");
   const save = (model) => async (report) => {
-    await runJob(report, `${path}/export?adapter=${model}`, "POST");
+    const address = `${path}/export?adapter=${model}`;
+    await runJob(report, address, "POST");
     report("downloading");
-    await download(`${path}/export`, `${task.name}-${model}.zip`);
+    await download(address, `${task.name}-${model}.zip`);
   };
   const personalize = (report) => runJob(report, `${path}/personalization`, "POST").then(refresh);
   return [

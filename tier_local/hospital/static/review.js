@@ -17,11 +17,13 @@ const listFacts = (section) => facts(Object.entries(section));
 const listWarnings = (warnings) => warnings.map((risk) => note("warn", risk.message));
 const summarize = ({ summary }) => el("dl.summary", Object.entries(summary).map(([question, sentence]) => [el("dt", question), el("dd", sentence)]));
 const screenOnly = (content) => el("div.screen-only", content);
+// A section that would take the printout beyond two pages. One line there says that it is missing.
+const foldUnprinted = (title, content) => [screenOnly(fold(title, content)), el("p.print-only", el("strong", title), ": not printed; see the console.")];
 
 function listDetails(task) {
   const sections = Object.entries(task.details).filter(([title]) => title !== APPROVAL).map(([title, section]) =>
-    (Object.keys(section).length > MAX_PRINTED_ROWS ? screenOnly : (content) => content)(fold(title, listFacts(section))));
-  return [sections, task.terms.length > 0 && screenOnly(fold("The consortium's terms", el("ul.plain", task.terms.map((text) => el("li", text)))))];
+    (Object.keys(section).length > MAX_PRINTED_ROWS ? foldUnprinted : fold)(title, listFacts(section)));
+  return [sections, task.terms.length > 0 && foldUnprinted("The consortium's terms", el("ul.plain", task.terms.map((text) => el("li", text))))];
 }
 
 function describePlugin(plugin, isApproved) {
@@ -29,7 +31,7 @@ function describePlugin(plugin, isApproved) {
   return card(`Its plugin, ${plugin.name}`, body(
     plugin.warnings.map((text) => note("warn", text)),
     el("p", isApproved ? "Your hospital has approved it." : "It is not approved. Your operator must read its source, and approve it."),
-    screenOnly(fold("Its contents", facts([["Files", list(Object.keys(plugin.files))], ["Locked packages", list(Object.keys(plugin.locked))]])))));
+    foldUnprinted("Its contents", facts([["Files", list(Object.keys(plugin.files))], ["Locked packages", list(Object.keys(plugin.locked))]]))));
 }
 
 function chooseDataset(task, datasets) {
@@ -57,8 +59,10 @@ function listChoices(task, datasets) {
   ];
 }
 
-// `showSummary` replaces the five sentences with those of the planned approval.
-function buildDecision(task, datasets, { token, refresh }, showSummary) {
+const listNewWarnings = (task, planned) => listWarnings(planned.warnings.filter((risk) => !task.warnings.some((known) => known.message === risk.message)));
+
+// `showPlan` makes the five sentences and the printout describe a planned approval, or with null the current state.
+function buildDecision(task, datasets, { token, refresh }, showPlan) {
   const path = `tasks/${task.spec_digest}`;
   const status = el("div");
   const panel = el("div.card-body", { tabindex: -1 });
@@ -68,7 +72,7 @@ function buildDecision(task, datasets, { token, refresh }, showSummary) {
     panel.focus();
   };
   const goBack = () => {
-    showSummary(task);
+    showPlan(null);
     show(form);
   };
   const confirm = (content, selector, text, run) =>
@@ -91,7 +95,7 @@ function buildDecision(task, datasets, { token, refresh }, showSummary) {
     const runsModel = task.has_base_model && query.getAll("use").some((use) => use !== "statistics");
     if (runsModel && !query.getAll("accept_weights").includes("base-model")) throw new Error("The task can run only if you trust its base model's publisher.");
     const planned = await call(`${path}?${query}`);
-    showSummary(planned);
+    showPlan(planned);
     if (planned.needs_waiver) return offerWaiver(query.get("dataset"));
     const dataset = datasets.find((each) => each.name === query.get("dataset"));
     const approve = (report) => runJob(report, `${path}/approval?${query}`, "PUT").then(refresh,
@@ -101,7 +105,7 @@ function buildDecision(task, datasets, { token, refresh }, showSummary) {
       el("p", dataset ? `The data set has ${formatCount(dataset.records)} records.` : "The data set is new.",
         " The approval also covers records that your operator later registers there for this task.",
         task.terms.length > 0 && " It accepts the consortium's terms too."),
-      listWarnings(planned.warnings.filter((risk) => !task.warnings.some((known) => known.message === risk.message))),
+      listNewWarnings(task, planned),
       planned.conflict && errorNote(`This cannot be approved: ${planned.conflict}`),
     ], "button.btn.btn-primary", "Approve", !planned.conflict && approve);
   }
@@ -162,8 +166,14 @@ export async function review(context) {
   const plugin = task.plugin && await find(`plugins/${task.plugin}`).then(
     (found) => found && describePlugin(found, policy.plugins?.includes(task.plugin)),
     (error) => card("Its plugin", body(errorNote(error.message))));
-  const summary = body(summarize(task));
-  const showSummary = (shown) => fill(summary, summarize(shown));
+  const [summary, plan] = [body(), el("div.print-only")];
+  const showPlan = (planned) => {
+    fill(summary, summarize(planned ?? task));
+    fill(plan, planned
+      ? card("Planned approval, not yet given", body(listFacts(planned.details[APPROVAL]), listNewWarnings(task, planned)))
+      : !task.grant && el("p", "The task is not approved. To print a planned approval too, first press Review the approval."));
+  };
+  showPlan(null);
   const mayDecide = ["review", "policy"].includes(token.scope);
   const mayPrepare = ["operate", "policy"].includes(token.scope);
   return {
@@ -179,10 +189,11 @@ export async function review(context) {
         screenOnly([
           mayPrepare && task.grant && buildPreparation(task, datasets, context),
           card(task.state === "offered" ? "Decision" : "Change the decision",
-            mayDecide ? buildDecision(task, datasets, context, showSummary) : body("To decide here, sign in with the scope review or policy.")),
+            mayDecide ? buildDecision(task, datasets, context, showPlan) : body("To decide here, sign in with the scope review or policy.")),
           (describeOwnWait(task) || task.waits.length > 0) && card("Waiting for", body(el("div", describeOwnWait(task)), listWaits(task))),
         ]),
         task.grant && card("Approval", body(listFacts(task.details[APPROVAL]))),
+        plan,
         el("button.btn", { onclick: () => print() }, "Print"))),
   };
 }

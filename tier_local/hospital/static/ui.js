@@ -40,6 +40,8 @@ const CAUSES = {
   policy_refused: "has a policy that forbids the work",
   failed: "failed in its last attempt",
   paused: "has paused the work",
+  too_many_aborts: "must unpause the task, which paused itself after several aborted rounds in a row",
+  not_drawn: "must unpause the task, which paused itself because a round was not drawn in time",
   server_unreachable: "cannot reach its own server",
   too_few_hospitals: "has too few hospitals that are ready",
   hospitals_not_ready: "has approved, and waits for its hospitals",

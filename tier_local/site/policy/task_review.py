@@ -100,6 +100,10 @@ def describe_task(spec: TaskSpec, grant: Grant | None = None) -> dict[str, Facts
             f"{privacy.max_steps} steps and {privacy.max_validations} validations; "
             "your site recomputes and enforces this"
         )
+        egress["Leakage audit"] = (
+            "`collegium hospital leakage` attacks a trial model here, also before you approve. It can show "
+            "that the model leaks, but never that it does not"
+        )
     if training.secure_aggregation:
         masked = "updates and votes" if spec.votes_on_patients else "updates"
         egress["Masking"] = f"your network's server sees {masked} only as sums over hospitals"
@@ -128,8 +132,8 @@ def _describe_votes(spec: TaskSpec) -> str:
         text += f" in up to {len(get_strata(spec.data))} strata and a pool"
     if spec.reports_accuracy:
         text += (
-            ", and how many of them the round's model classifies correctly. The hub gets your network's "
-            "accuracy, and shows the median over the networks"
+            ", and how many of them the initial and each round's model classify correctly. The hub gets your "
+            "network's accuracy, and shows the median over the networks"
         )
     return text
 
@@ -137,13 +141,21 @@ def _describe_votes(spec: TaskSpec) -> str:
 def _describe_recipients(spec: TaskSpec) -> str:
     recipients = (
         "your network's server, which combines its hospitals' results. The hub, the task's other networks "
-        "and the validators get the network's updates and the model. The network's scores go on the chain"
+        "and whoever audits it get the network's updates and the model. The network's scores go on the chain"
     )
     if not spec.training.secure_aggregation:
         recipients += ". If no other hospital of your network takes part in a round, these are yours alone"
     if spec.training.workflow != "fedavg":
         recipients += ". Other hospitals of your network get your own updates"
     return recipients
+
+
+def describe_status_sharing(policy: Policy) -> str:
+    """Return who learns a hospital's name and its state in a task."""
+    status = "your name and your state in the task, such as ready or paused"
+    if policy.share_status:
+        return f"the hub's admins and auditors see {status}, unless your policy turns share_status off"
+    return f"only your network sees {status}, but the hub sees the network's own"
 
 
 def describe_grant(spec: TaskSpec, grant: Grant, policy: Policy) -> Facts:

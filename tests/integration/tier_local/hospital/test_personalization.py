@@ -16,6 +16,7 @@ import pytest
 import collegium
 from collegium.common.cli.output import CommandError
 from collegium.common.machine.api import jobs
+from collegium.common.machine.api.store import ApiStore
 from collegium.common.machine.api.tokens import Scope
 from contracts.digests import file_digest, sha256_digest
 from deploy.demo import random_llama
@@ -280,11 +281,14 @@ def test_the_api_personalizes_compares_exports_and_recalibrates(
         None,
     )
     client.post(f"{path}/export").raise_for_status()
-    assert (
-        client.get(f"{path}/export", headers=authorize(site.hospital.file, Scope.OPERATE)).status_code == 403
-    )
-    model = zipfile.ZipFile(io.BytesIO(client.get(f"{path}/export").content)).read("model.onnx")
     own = collegium.Run.load(site.hospital.find_results(task.spec.digest))
+    export, other = (f"{path}/export?adapter={each}" for each in (own.default_adapter, "alone"))
+    assert client.get(other).status_code == 404
+    client.post(other).raise_for_status()
+    assert client.get(export, headers=authorize(site.hospital.file, Scope.OPERATE)).status_code == 403
+    model = zipfile.ZipFile(io.BytesIO(client.get(export).content)).read("model.onnx")
+    assert own.default_adapter in ApiStore(site.hospital.file).list_events(None, 1).items[0].operation
+    assert model != zipfile.ZipFile(io.BytesIO(client.get(other).content)).read("model.onnx")
     (predicted,) = own.predict(rows := [{"age": 70, "lactate": 2, "ward": "icu"}])
     assert predicted["probability_yes"] == pytest.approx(run_onnx(model, rows)[0, 1], abs=1e-5)
 
@@ -295,7 +299,7 @@ def test_the_api_personalizes_compares_exports_and_recalibrates(
     )
     client.post(f"{path}/recalibration", params=query, content=body).raise_for_status()
     assert own.predict(rows)[0]["probability_yes"] > 0.7 > predicted["probability_yes"]
-    assert client.get(f"{path}/export").status_code == 404
+    assert [client.get(each).status_code for each in (export, other)] == [404, 404]
 
 
 @pytest.mark.parametrize("case", ["choices", "chat", "token-classification", "forecasting"])

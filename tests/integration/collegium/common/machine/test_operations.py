@@ -87,7 +87,8 @@ class Machine:
             for name, each in operation.inputs.items()
             if isinstance(get_input(each), InBody) and each.default is each.empty and name != "changes"
         }
-        return self.client.request(method, path.format(**VALUES), json=body, headers=headers)
+        query = {"adapter": "shared"} if operation.name == DOWNLOAD else None
+        return self.client.request(method, path.format(**VALUES), params=query, json=body, headers=headers)
 
     def run(self, operation: Operation) -> dict[str, Any]:
         files = dict.fromkeys(("file", "changes"), self.scratch / "empty.json")
