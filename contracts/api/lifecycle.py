@@ -27,6 +27,8 @@ Decision = Literal["offered", "approved", "refused", "ready"]
 LifecycleState = Literal[Decision, "in_round", "finished"]
 Party = Literal["hospital", "network", "hub", "chain", "council"]
 WorkingPhase = Literal["training", "opening", "committing", "revealing", "attesting"]
+PauseCause = Literal["paused", "too_many_aborts", "not_drawn"]
+"""Why a task is paused: by the council, or by the contract after aborted rounds or a missed draw."""
 WaitCause = Literal[
     "decision",
     "approval_expired",
@@ -37,7 +39,7 @@ WaitCause = Literal[
     "outside_hours",
     "policy_refused",
     "failed",
-    "paused",
+    PauseCause,
     "server_unreachable",
     "too_few_hospitals",
     "too_few_networks",
@@ -106,6 +108,8 @@ _CAUSES: dict[WaitCause | AbsenceCause | LocalCause, str] = {
     "policy_refused": "has a policy that forbids the work",
     "failed": "failed in its last attempt",
     "paused": "has paused the work",
+    "too_many_aborts": "must unpause the task, which paused itself after several aborted rounds in a row",
+    "not_drawn": "must unpause the task, which paused itself because a round was not drawn in time",
     "server_unreachable": "cannot reach its own server",
     "too_few_hospitals": "has too few hospitals that are ready",
     "too_few_networks": "has too few networks that take part",

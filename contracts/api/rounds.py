@@ -106,31 +106,49 @@ class GrantResponse(ResponseModel):
     secret: str = Field(repr=False)
 
 
-class VoterMetric(BaseModel):
-    """A model's main metric, such as `auroc` or `accuracy`, with its 95% interval. It decides nothing.
-
-    Voters measure it on the task's probe records, or on their hospitals' held-out records.
-    """
+class MetricValue(BaseModel):
+    """A metric's value with its 95% interval."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
-    name: Annotated[str, Field(pattern=r"^\w{1,64}$")]
-    source: Literal["probes", "heldout"]
     value: FiniteFloat
     low: FiniteFloat
     high: FiniteFloat
+
+    @staticmethod
+    def compute_median(values: Collection["MetricValue"]) -> "MetricValue":
+        """Return the lower medians of the values and of the intervals' ends."""
+        rows = [(each.value, each.low, each.high) for each in values]
+        value, low, high = map(median_low, zip(*rows, strict=True))
+        return MetricValue(value=value, low=low, high=high)
+
+
+class VoterMetric(MetricValue):
+    """A model's main metric, such as `auroc` or `accuracy`, with its 95% interval. It decides nothing.
+
+    Voters measure it on the task's probe records, or on their hospitals' held-out records. `initial` is the
+    initial adapter's result on the same records, if the round started from that.
+    """
+
+    name: Annotated[str, Field(pattern=r"^\w{1,64}$")]
+    source: Literal["probes", "heldout"]
+    initial: MetricValue | None = None
+
+    def with_initial(self, initial: "VoterMetric | None") -> "VoterMetric":
+        """Return a copy with the initial adapter's result, if there is one of the same metric."""
+        if initial is None or initial.name != self.name:
+            return self
+        start = MetricValue(value=initial.value, low=initial.low, high=initial.high)
+        return self.model_copy(update={"initial": start})
 
     @classmethod
     def from_reports(cls, reports: Collection["VoterMetric"]) -> "VoterMetric":
         """Return the lower medians of the values and of the intervals' ends, for the most reported metric."""
         name, source = mode((each.name, each.source) for each in reports)
-        rows = [
-            (each.value, each.low, each.high)
-            for each in reports
-            if (each.name, each.source) == (name, source)
-        ]
-        value, low, high = map(median_low, zip(*rows, strict=True))
-        return cls(name=name, source=source, value=value, low=low, high=high)
+        same = [each for each in reports if (each.name, each.source) == (name, source)]
+        starts = [each.initial for each in same if each.initial]
+        initial = cls.compute_median(starts) if 2 * len(starts) > len(same) else None
+        return cls(name=name, source=source, initial=initial, **dict(cls.compute_median(same)))
 
     def __str__(self) -> str:
         return f"{self.name} {self.value:.3f} [{self.low:.3f}, {self.high:.3f}]"

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
-from contracts.api.rounds import VoterMetric
+from contracts.api.rounds import MetricValue, VoterMetric
 from contracts.protocol.improvement import RoundImprovement
 from orchestrator.chain.projection.state import TaskState
 from orchestrator.database import UnitOfWork
@@ -70,10 +70,12 @@ def build_metric_curve(metrics: Mapping[int, VoterMetric]) -> LearningCurve:
             return max(0, min(value, 1))
         return math.exp(min(value, _MAX_NATS)) if is_loss else max(-_MAX_METRIC, min(value, _MAX_METRIC))
 
+    values: dict[int, MetricValue] = {number: each for number, each in metrics.items() if each.name == name}
+    if initial := metrics[min(values)].initial:
+        values[0] = initial
     points = [
         CurvePoint(number, *map(convert, (each.value, each.low, each.high)))
-        for number, each in sorted(metrics.items())
-        if each.name == name
+        for number, each in sorted(values.items())
     ]
     return LearningCurve("perplexity" if is_loss else name, latest.source, points)
 

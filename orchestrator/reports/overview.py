@@ -12,6 +12,7 @@ from contracts.api.overview import OverviewResponse
 from contracts.api.tasks import TaskResponse
 from contracts.protocol.terms import DAY_S
 from orchestrator.audit.tables import AuditCheckProgress
+from orchestrator.chain.projection.lookups import require_task
 from orchestrator.chain.rpc_health.tables import EndpointHealth
 from orchestrator.database.tables import WarningRecord
 from orchestrator.governance.council.queries import GovernanceActionRepository
@@ -177,8 +178,8 @@ def _find_requests(consortium: ConsortiumView, node: str, decided: set[int]) -> 
 def _find_idle_tasks(consortium: ConsortiumView) -> Iterator[DetailedWait]:
     """Yield the tasks that are paused, or for which too few networks are left that could approve."""
     for task in _list_ongoing(consortium):
-        if task.status == "paused":
-            yield DetailedWait(party="council", cause="paused", task=task.task)
+        if cause := require_task(consortium.unit, task.task).pause_cause:
+            yield DetailedWait(party="council", cause=cause, task=task.task)
         elif consortium.lacks_approvals(task) and any(
             each.cause == "too_few_networks" for each in consortium.blocking_waits(task)
         ):

@@ -192,8 +192,8 @@ def _find_waits(
     if task.task in unit[AggregateRepository].forged_rounds:
         yield _Found("council", "decision")
         return
-    if task.is_paused and state is None:
-        yield _Found("council", "paused")
+    if task.pause_cause and state is None:
+        yield _Found("council", task.pause_cause)
         return
     if not readiness.has_coordinator:
         yield _Found("hub", "no_coordinator")

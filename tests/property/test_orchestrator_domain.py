@@ -323,7 +323,7 @@ def test_preconditions_for_requesting_a_round() -> None:
         task(terms=task_terms(not_before_unix_s=51)),
         task(approved=NODES[:3]),
         task(rounds_requested=1),
-        task(is_paused=True),
+        task(pause_cause="paused"),
         task(is_cancelled=True),
         task(ended_unix_s=1),
     ):

@@ -178,10 +178,16 @@ class Scenario(MemoryConsortium):
             self.play_until(phase, scores)
 
     def report_voter_metric(
-        self, number: int, value: float, name: str = "auroc", source: str = "probes"
+        self,
+        number: int,
+        value: float,
+        name: str = "auroc",
+        source: str = "probes",
+        initial: float | None = None,
     ) -> None:
         """Store a final round's metric, with an interval of ±0.05."""
         metric = {"name": name, "source": source, "value": value, "low": value - 0.05, "high": value + 0.05}
+        metric |= {"initial": initial and {"value": initial, "low": initial - 0.05, "high": initial + 0.05}}
         with self.database.write() as unit:
             state = require_round(unit, TASK, number)
             inputs, model = (

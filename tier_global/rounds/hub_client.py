@@ -190,7 +190,11 @@ class HttpHub(HttpStore):
             digest: The aggregate's digest; zero if the proposals have no valid aggregate.
             metric: Its metric on the task's probe records, once voters have reported that.
         """
-        body = {"inputs_digest": inputs_digest, "digest": digest, "voter_metric": metric and dict(metric)}
+        body = {
+            "inputs_digest": inputs_digest,
+            "digest": digest,
+            "voter_metric": metric and metric.model_dump(),
+        }
         self._api.send("PUT", f"/v1/tasks/{task}/rounds/{round_number}/aggregate", json=body)
 
     def aggregate_checks(self, task: int) -> AggregateChecksResponse:

@@ -174,9 +174,10 @@ def _aggregate_votes(job: Job, sums: Sequence[VoteSums]) -> Outcome:
     totals = {name: sum_votes([each[name] for each in sums]) for name in sorted(sums[0])}
     min_records = spec.data.min_stratum_records
     losses = {name: total.loss_nats(min_records, spec.data.loss_weights) for name, total in totals.items()}
+    metric = compute_accuracy(totals[aggregate]) if aggregate and spec.reports_accuracy else None
     return Outcome(
         records=totals[PARENT].records,
         strata=totals[PARENT].count_strata(min_records),
         losses_nats={name: finite_or_none(loss) for name, loss in losses.items()},
-        voter_metric=compute_accuracy(totals[aggregate]) if aggregate and spec.reports_accuracy else None,
+        voter_metric=metric.with_initial(compute_accuracy(totals[PARENT])) if metric else None,
     )

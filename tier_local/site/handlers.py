@@ -214,12 +214,20 @@ class _Handlers:
         sums = {name: found[alias].rounded() if alias else empty for name, alias in adapters.aliases.items()}
         metric, name = None, find_aggregate(request.recipes)
         if name is not None and (alias := adapters.aliases[name]) is not None:
+            measured = {name: adapters.distinct[alias]}
+            # The curve's starting point. Any later parent was measured as its round's aggregate.
+            if request.job.parent_digest == permit.spec.initial_adapter_digest:
+                measured[PARENT] = adapters.distinct[PARENT]
             if probes is not None:
-                metric = compute_probe_metric(model, adapters.distinct[alias], dataset, progress)
+                metrics = {
+                    key: compute_probe_metric(model, each, dataset, progress)
+                    for key, each in measured.items()
+                }
+                if metric := metrics[name]:
+                    metric = metric.with_initial(metrics.get(PARENT))
             elif permit.spec.reports_accuracy:
-                sums[name] = add_accuracy(
-                    sums[name], model, adapters.distinct[alias], dataset.examples, progress
-                )
+                for key, each in measured.items():
+                    sums[key] = add_accuracy(sums[key], model, each, dataset.examples, progress)
         model.log_incidents(permit.site)
         if probes is not None:
             return results.ProbeVote(sums, metric)

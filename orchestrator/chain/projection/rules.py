@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Any, Protocol, TypeVar
 
+from contracts.api.lifecycle import PauseCause
 from contracts.protocol import events
 from contracts.protocol.improvement import compute_improvement
 from contracts.protocol.phase import Phase
@@ -67,6 +68,7 @@ class Ledger:
         self._stored = stored
         self._current: dict[tuple[type, str], Any] = {}
         self._block, self._log_index = -1, -1
+        self._previous: IndexedEvent | None = None
 
     def find(self, kind: type[State], *key: int | str) -> State | None:
         """Return an on-chain object's state after the events applied so far, or None if it does not exist.
@@ -111,6 +113,7 @@ class Ledger:
             self._apply_treasury_event(event)
         else:
             self._apply_membership_event(event)
+        self._previous = indexed
 
     def _load(self, kind: type[State], keys: Iterable[str]) -> None:
         if missing := [key for key in keys if (kind, key) not in self._current]:
@@ -179,13 +182,23 @@ class Ledger:
                 self._put(task, approved=tuple(sorted(approved, key=str.lower)))
                 self._put(node, tasks_nonce=node.tasks_nonce + 1)
             case events.TaskPauseChanged():
-                self._put(task, is_paused=event.is_paused)
+                cause = self._explain_pause(event.task, transaction_hash) if event.is_paused else None
+                self._put(task, pause_cause=cause)
             case events.TaskCancelled():
                 self._put(task, is_cancelled=True)
             case events.TaskStoppedEarly():
                 self._put(task, is_stopped_early=True)
             case events.TaskEnded():
                 self._put(task, ended_unix_s=event.ended_unix_s)
+
+    def _explain_pause(self, task: int, transaction_hash: str) -> PauseCause:
+        """Return a new pause's cause. The contract pauses after it closes a round, and the council before."""
+        previous = self._previous
+        closed = previous.event if previous and previous.transaction_hash == transaction_hash else None
+        if not isinstance(closed, events.RoundClosed) or closed.task != task:
+            return "paused"
+        was_drawn = self.get(RoundState, task, closed.round).last_open_phase is not Phase.REQUESTED
+        return "too_many_aborts" if was_drawn else "not_drawn"
 
     def _apply_round_event(self, event: events.RoundsEvent, now_unix_s: int) -> None:
         if isinstance(event, events.RelaySkipped):

@@ -8,6 +8,7 @@ amounts are in the token's base units, points are in the contract's units, and t
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from contracts.api.lifecycle import PauseCause
 from contracts.api.tasks import ChainStatus
 from contracts.protocol.improvement import RoundImprovement
 from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE
@@ -111,7 +112,7 @@ class TaskState(Projected):
     rounds_requested: int = 0
     rounds_closed: int = 0
     rounds_played: int = 0
-    is_paused: bool = False
+    pause_cause: PauseCause | None = None
     is_cancelled: bool = False
     is_stopped_early: bool = False
     approved: tuple[str, ...] = ()
@@ -129,6 +130,11 @@ class TaskState(Projected):
     def is_over(self) -> bool:
         """Whether the task has ended: completed, stopped early, cancelled or expired."""
         return self.ended_unix_s is not None
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether the council must unpause the task before its next round."""
+        return self.pause_cause is not None
 
     @property
     def status(self) -> ChainStatus:

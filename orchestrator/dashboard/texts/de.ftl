@@ -255,7 +255,6 @@ overview-too_few_approvals-detail = Die Aufgabe braucht noch { $n ->
 overview-too_few_approvals-consequence = Keine Runde startet, bis Sie weitere Verbünde aufnehmen oder einer sich umentscheidet.
 overview-too_few_approvals-button = Zustimmungen ansehen
 overview-paused = { $task } ist pausiert
-overview-paused-detail = Der Rat hat die Aufgabe pausiert, mehrere Runden in Folge wurden abgebrochen, oder eine Runde wurde nicht rechtzeitig ausgelost.
 overview-paused-consequence = Bis zur Fortsetzung startet keine Runde.
 overview-paused-button = Aufgabe ansehen
 overview-own_decision = Zustimmung zu { $task } angefragt
@@ -502,7 +501,7 @@ summary-council-waiting = <strong>{ $n ->
        *[other] { $n } Governance-Aktionen benötigen
     } Signaturen.</strong>
 summary-council-idle = <strong>Keine Governance-Aktion benötigt Signaturen.</strong>
-council-threshold = { $n } von { $total } Ratsmitgliedern müssen jede Aktion signieren. Ihre Schlüssel liegen nie auf dem Hub.
+council-threshold = { $n } von { $total } Ratsmitgliedern müssen jede Aktion signieren. Der Hub braucht ihre Schlüssel nicht.
 governance-actions = Governance-Aktionen
 governance-action = Governance-Aktion
 signatures = Signaturen
@@ -514,11 +513,12 @@ view-task = Aufgabe ansehen
 view-network = Verbund ansehen
 discard = Verwerfen …
 how-to-sign = So wird signiert
-how-to-sign-hint = der Hub hat nie den Schlüssel eines Mitglieds
+how-to-sign-hint = der Hub braucht Ihren Schlüssel nicht
 wallet-intro = Ihre Wallet zeigt in einem eigenen Fenster, was Sie signieren; der Hub kann es nicht verändern. Sie zeigt Adressen und Zahlen, aber keine Namen. Prüfen Sie dort:
 wallet-check-type = Verlangt wird eine Signatur vom Typ <code>{ $type }</code>. Lehnen Sie jede andere Anfrage und jede Transaktion ab.
 wallet-check-spec = <code>specDigest</code> steht für Name, Zweck und Einstellungen der Aufgabe. Der Wert muss der SHA-256 von { $file } sein, <code>{ $digest }</code>. Um sich auf keine Seite des Hubs zu verlassen, lesen Sie diese Datei und berechnen ihre Prüfsumme selbst. Die übrigen Werte sind die Bedingungen.
 wallet-check-keys = <code>node</code> und <code>signer</code> sind das Konto und der Signaturschlüssel, die Ihnen der Operator des Verbunds am Telefon vorliest.
+wallet-check-group = Fragen Sie den Operator, ob schon ein Verbund derselben Organisation Mitglied ist. Dann muss <code>group</code> die Nummer sein, die <code>collegium node group</code> dort anzeigt. Jede andere Nummer gibt der Organisation einen zweiten Sitz.
 wallet-check-task = <code>task</code> ist { $n }, die Nummer dieser Aufgabe.
 wallet-sign = Mit Wallet signieren
 wallet-busy = Warten auf Ihre Wallet …
@@ -1212,6 +1212,8 @@ wait-server_unreachable = { $who } erreicht den eigenen Server nicht.
 wait-policy_refused = { $who } hat eine Richtlinie, die diese Arbeit verbietet.
 wait-failed = { $who } ist beim letzten Versuch gescheitert.
 wait-paused = { $who } hat die Arbeit pausiert.
+wait-too_many_aborts = { $who } muss die Aufgabe fortsetzen: Sie wurde nach mehreren abgebrochenen Runden in Folge automatisch pausiert.
+wait-not_drawn = { $who } muss die Aufgabe fortsetzen: Sie wurde automatisch pausiert, weil eine Runde nicht rechtzeitig ausgelost wurde.
 wait-too_few_hospitals = { $who } hat zu wenige Kliniken, die bereit sind.
 wait-too_few_networks = { $who } muss weitere Verbünde aufnehmen oder die Aufgabe beenden, weil zu wenige teilnehmen können.
 wait-refused = { $who } hat abgelehnt.
@@ -1464,7 +1466,7 @@ void = Runde annullieren …
 
 ## tasks/task.html
 
-votes-no-scores = Diese private Aufgabe hat keine Prüfdatensätze. Niemand bewertet ihre Vorschläge, und sie übersteht keinen unehrlichen Verbund. Beurteilen Sie das Modell nach seiner Validierung.
+votes-no-scores = Diese private Aufgabe hat keine Prüfdatensätze. Niemand bewertet ihre Vorschläge, und sie übersteht keinen unehrlichen Verbund.
 summary-voter-metric = { $records }: { $metric }.
 summary-task-waiting = <strong>{ $n ->
         [one] 1 weiterer Verbund muss

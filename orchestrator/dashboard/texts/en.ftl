@@ -255,7 +255,6 @@ overview-too_few_approvals-detail = It needs { $n ->
 overview-too_few_approvals-consequence = No round starts until you admit more networks, or one changes its mind.
 overview-too_few_approvals-button = View approvals
 overview-paused = { $task } is paused
-overview-paused-detail = The council paused it, several consecutive rounds were aborted, or a round was not drawn in time.
 overview-paused-consequence = No round starts until it is unpaused.
 overview-paused-button = View task
 overview-own_decision = Approval requested for { $task }
@@ -502,7 +501,7 @@ summary-council-waiting = <strong>{ $n ->
        *[other] { $n } governance actions need
     } signatures.</strong>
 summary-council-idle = <strong>No governance actions need signatures.</strong>
-council-threshold = { $n } of { $total } council members must sign each action. The hub never holds their keys.
+council-threshold = { $n } of { $total } council members must sign each action. The hub does not need their keys.
 governance-actions = Governance actions
 governance-action = Governance action
 signatures = Signatures
@@ -514,11 +513,12 @@ view-task = View task
 view-network = View network
 discard = Discard …
 how-to-sign = How to sign
-how-to-sign-hint = the hub never holds a member's key
+how-to-sign-hint = the hub does not need your key
 wallet-intro = Your wallet shows what you sign in its own window, which the hub cannot change. It shows addresses and numbers, but no names. Check there:
 wallet-check-type = It asks for a signature of the type <code>{ $type }</code>. Refuse any other request, and any transaction.
 wallet-check-spec = <code>specDigest</code> stands for the task's name, purpose and settings. It must be the SHA-256 of { $file }, <code>{ $digest }</code>. To rely on no page of the hub, read that file and compute its checksum yourself. The other values are the terms.
 wallet-check-keys = <code>node</code> and <code>signer</code> are the account and the signing key that the network's operator reads out to you by phone.
+wallet-check-group = Ask the operator whether a network of the same organization is already a member. If so, <code>group</code> must be the number that <code>collegium node group</code> shows there. Any other number gives the organization a second seat.
 wallet-check-task = <code>task</code> is { $n }, the number of this task.
 wallet-sign = Sign with wallet
 wallet-busy = Waiting for your wallet …
@@ -1215,6 +1215,8 @@ wait-server_unreachable = { $who } cannot reach its own server.
 wait-policy_refused = { $who } has a policy that forbids the work.
 wait-failed = { $who } failed in its last attempt.
 wait-paused = { $who } has paused the work.
+wait-too_many_aborts = { $who } must unpause the task, which paused itself after several aborted rounds in a row.
+wait-not_drawn = { $who } must unpause the task, which paused itself because a round was not drawn in time.
 wait-too_few_hospitals = { $who } has too few hospitals that are ready.
 wait-too_few_networks = { $who } must admit more networks or cancel the task, because too few are left to take part.
 wait-refused = { $who } has refused.
@@ -1467,7 +1469,7 @@ void = Void round …
 
 ## tasks/task.html
 
-votes-no-scores = This private task has no probe records, so nobody scores its proposals, and it survives no dishonest network. Judge the model by its validation.
+votes-no-scores = This private task has no probe records, so nobody scores its proposals, and it survives no dishonest network.
 summary-voter-metric = { $records }: { $metric }.
 summary-task-waiting = <strong>{ $n ->
         [one] 1 more network

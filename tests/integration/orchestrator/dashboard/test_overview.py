@@ -4,11 +4,12 @@ import html
 import re
 from collections.abc import Callable
 from pathlib import Path
+from typing import get_args
 
 import pytest
 from fastapi import FastAPI
 
-from contracts.api.lifecycle import NetworkTask, Wait, find_reported_cause
+from contracts.api.lifecycle import NetworkTask, PauseCause, Wait, find_reported_cause
 from contracts.protocol.governance_actions import Pause, VoidRound
 from contracts.protocol.messages import UNAVAILABLE_SCORE
 from contracts.protocol.phase import Phase
@@ -189,6 +190,39 @@ def test_the_curve_is_the_voter_metric_or_else_follows_from_the_votes(
     scenario.execute(VoidRound(task=TASK, round=3))
     page = read(scenario, app)
     assert (list_points(page), 'data-quality="auroc"' in page) == (["1 0.7"], True)
+
+
+def test_the_curve_starts_at_the_initial_adapter(scenario: Scenario, app: FastAPI) -> None:
+    scenario.set_up_task()
+    for number, value, initial in ((1, 0.6, 0.4), (2, 0.7, 0.1)):
+        scenario.play_round()
+        scenario.report_voter_metric(number, value, initial=initial)
+    assert list_points(read(scenario, app)) == ["0 0.4", "1 0.6", "2 0.7"]
+    assert "0.600" in visible_text(read(scenario, app, "/tasks/1/rounds/1"))
+
+
+@pytest.mark.parametrize("cause", get_args(PauseCause))
+def test_a_pause_names_its_cause(scenario: Scenario, app: FastAPI, cause: PauseCause) -> None:
+    scenario.set_up_task()
+    for _ in range(4 if cause == "too_many_aborts" else 3):
+        scenario.play_round(outcome=Phase.ABORTED)
+    if cause != "too_many_aborts":
+        scenario.request()
+    if cause == "paused":
+        # This aborts a fourth round, and one that is not drawn.
+        scenario.execute(Pause(task=TASK))
+    elif cause == "not_drawn":
+        with scenario.batched():
+            # The seed expires.
+            for _ in range(257):
+                scenario.mine(after_s=0)
+            scenario.mine(after_s=scenario.round.deadline_unix_s + 1 - int(scenario.time_unix_s))
+            scenario.advance()
+    scenario.track_waits()
+    page = read(scenario, app)
+    assert re.findall(r'data-wait="(.*?)"', page) == [f"council-{cause}"]
+    card = page[page.index('<li id="paused-') :].partition("</li>")[0]
+    assert message(f"wait-{cause}", who="").strip() in visible_text(card)
 
 
 def test_an_accuracy_on_held_out_records_is_called_that_and_is_bounded(

@@ -18,7 +18,7 @@ from fluent.syntax import ast, parse
 from contracts.api.identity import Role
 from contracts.api.lifecycle import AbsenceCause, DetailedWait, LifecycleState, LocalCause, WaitCause
 from contracts.digests import sha256_digest
-from contracts.protocol.governance_actions import Pause, Unpause
+from contracts.protocol.governance_actions import Admit, Pause, Unpause
 from contracts.protocol.phase import Phase
 from contracts.protocol.signatures import derive_address
 from contracts.protocol.terms import DAY_S
@@ -390,6 +390,15 @@ def test_an_uploaded_task_with_bad_terms_becomes_no_template(scenario: Scenario,
     assert browser.get("/tasks/new").url.path == "/tasks/upload"
     assert browser.post("/tasks/upload", data={"spec": spec.digest}).url.path == "/tasks/new"
     assert browser.get("/tasks/new?term=rounds=0").status_code == 422
+
+
+def test_the_wallets_checklist_covers_every_value_of_an_admission(scenario: Scenario) -> None:
+    scenario.set_up_task()
+    app, call = create_test_app(scenario), Admit(node="0x" + "11" * 20, signer="0x" + "22" * 20, group=9)
+    drafted = app.state.services[GovernanceActionService].draft_action(call)
+    page = signed_in_client(scenario, app, "auditor").get(f"/council/{drafted.action}").text
+    checklist = page.partition('id="wallet"')[2].partition("</ul>")[0]
+    assert [name for name in dict(call) if f"<code>{name}</code>" not in checklist] == ["kind"]
 
 
 def test_a_wallets_signature_must_be_a_members_and_come_from_the_hubs_own_page(scenario: Scenario) -> None:

@@ -37,6 +37,8 @@ def test_probes_stop_poison_and_give_a_metric_without_reading_a_patient(tmp_path
     assert (first.outcome, first.proposals["a"]) == ("final", "refused")
     assert first.voter_metric.name == "auroc"
     assert 0.5 < first.voter_metric.low < first.voter_metric.value < first.voter_metric.high
+    assert first.voter_metric.initial.value < first.voter_metric.value
+    assert run.rounds[1].voter_metric.initial is None
     entries = [row.entry for log in tmp_path.rglob("egress.jsonl") for row in read_rows(log.parent)]
     assert {each.use for each in entries if isinstance(each, PrivacyEvent)} <= {"train", "statistics"}
     sent = [each for each in entries if isinstance(each, EgressEvent)]

@@ -38,9 +38,11 @@ def test_the_accuracy_is_the_same_with_masks_and_changes_no_result(
     metric = plain.voter_metric
     assert (metric.name, metric.source) == ("accuracy", "heldout")
     assert 1 / 3 < metric.low < metric.value < metric.high < 1
+    assert metric.initial.low < 1 / 3 < metric.initial.high
 
     (masked,) = simulate(task.update(training={"secure_aggregation": True}), tmp_path / "masked").rounds
     assert masked.voter_metric.value == pytest.approx(metric.value, abs=0.1)
+    assert masked.voter_metric.initial == metric.initial
 
     monkeypatch.setattr(TaskSpec, "reports_accuracy", False)
     assert simulate(task, tmp_path / "without").rounds[0] == plain.model_copy(update={"voter_metric": None})
@@ -61,7 +63,7 @@ def test_a_false_count_weighs_no_more_than_the_sites_records(classified: int, co
 def test_one_of_three_voters_sets_neither_the_metric_nor_its_interval() -> None:
     low = VoterMetric(name="accuracy", source="heldout", value=0.6, low=0.5, high=0.7)
     high = low.model_copy(update={"value": 0.8, "low": 0.7, "high": 0.9})
-    for lie in ({"value": 0.7, "low": -9, "high": 9}, {"value": 0.7, "name": "other"}):
+    for lie in ({"value": 0.7, "low": -9, "high": 9}, {"value": 0.7, "name": "other"}, {"initial": low}):
         found = VoterMetric.from_reports([low.model_copy(update=lie), low, high])
-        assert found.name == "accuracy"
+        assert (found.name, found.initial) == ("accuracy", None)
         assert 0.5 <= found.low <= found.value <= found.high <= 0.9
