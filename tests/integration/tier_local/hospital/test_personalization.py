@@ -282,12 +282,13 @@ def test_the_api_personalizes_compares_exports_and_recalibrates(
     )
     client.post(f"{path}/export").raise_for_status()
     own = collegium.Run.load(site.hospital.find_results(task.spec.digest))
-    export, other = (f"{path}/export?adapter={each}" for each in (own.default_adapter, "alone"))
+    export, other = (f"{path}/export?adapter={each}" for each in (own.default_adapter, "shared"))
     assert client.get(other).status_code == 404
     client.post(other).raise_for_status()
     assert client.get(export, headers=authorize(site.hospital.file, Scope.OPERATE)).status_code == 403
     model = zipfile.ZipFile(io.BytesIO(client.get(export).content)).read("model.onnx")
-    assert own.default_adapter in ApiStore(site.hospital.file).list_events(None, 1).items[0].operation
+    log = [each.operation for each in ApiStore(site.hospital.file).list_events(None, 99).items]
+    assert any(each.startswith("download") and own.default_adapter in each for each in log)
     assert model != zipfile.ZipFile(io.BytesIO(client.get(other).content)).read("model.onnx")
     (predicted,) = own.predict(rows := [{"age": 70, "lactate": 2, "ward": "icu"}])
     assert predicted["probability_yes"] == pytest.approx(run_onnx(model, rows)[0, 1], abs=1e-5)
