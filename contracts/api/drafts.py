@@ -23,7 +23,7 @@ class TaskTemplateResponse(ResponseModel):
     base_model: str
     base_model_digest: Digest
     precision: str
-    template: Literal["model", "plain"] | None
+    template: Literal["model", "plain", "raw"] | None
     method: str
     rank: int | None
     adapter_bytes: int

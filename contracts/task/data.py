@@ -132,8 +132,9 @@ class _LanguageData(_Data):
     """Options shared by the tasks of causal language models.
 
     Attributes:
-        template: ``model`` applies the base model's chat template. ``plain`` concatenates the texts, for
-            models that are not instruction-tuned.
+        template: ``model`` applies the base model's chat template. ``plain`` ends each message with a
+            newline, for models that are not instruction-tuned. ``raw`` adds nothing, so that the completion
+            continues the prompt.
         system: System message for records that do not have their own.
         max_tokens: The most tokens that the model sees at once.
         too_long: ``skip`` drops longer records. ``cut`` truncates the end of the prompt text (``choices``) or
@@ -142,7 +143,7 @@ class _LanguageData(_Data):
         image: If set, each record has one image, which precedes its first prompt.
     """
 
-    template: Literal["model", "plain"] = "model"
+    template: Literal["model", "plain", "raw"] = "model"
     system: Annotated[str, StringConstraints(min_length=1, max_length=10_000)] | None = None
     max_tokens: Annotated[int, Field(ge=2, le=1 << 20)]
     too_long: Literal["skip", "cut", "split"] = "skip"
@@ -179,7 +180,7 @@ class _LanguageData(_Data):
 
     @model_validator(mode="after")
     def _check_image(self) -> Self:
-        if self.image and self.template == "plain":
+        if self.image and self.template != "model":
             raise ValueError("images need the model's chat template, and a task of the kind chat or choices")
         return self
 

@@ -66,7 +66,7 @@ _COMMENTS = {
     "probes": "voters score on these public records; building copies them from the model cache",
     "start_from": "training continues from this adapter, which every network will get",
     "columns": "as your files name them; this table stays on your machine",
-    "data.template": '"plain" joins the messages, for a model without a usable chat template',
+    "data.template": 'without the chat template, "plain" ends each message with a newline; "raw" does not',
     "data.max_tokens": "longer sequences need more memory",
     "data.stratum_weights": "probabilities hold for this mix; correct it if the sample is untypical",
     "data.test_share": "of the patients, for the validation; a study larger than the sample may need less",

@@ -191,6 +191,7 @@ class DraftRequest:
         blocks: The number of a causal language model's top blocks to adapt; None for all.
         dictionary: The keys of the data dictionary that the user has chosen, by column.
         subgroups: The user's entries of `data.subgroups`. An empty one gets the sample's categories.
+        earlier_task: The task whose model is continued, if it is known.
     """
 
     settings: DraftSettings
@@ -205,6 +206,7 @@ class DraftRequest:
     blocks: int | None = None
     dictionary: Mapping[str, dict[str, Any]] = field(default_factory=dict)
     subgroups: Mapping[str, dict[str, Any]] = field(default_factory=dict)
+    earlier_task: TaskSpec | None = None
 
     @property
     def has_own_trainer(self) -> bool:

@@ -282,6 +282,7 @@ def draft(
             blocks=blocks,
             dictionary=entries,
             subgroups=groups,
+            earlier_task=start.task if start else None,
         )
         settings = merge_settings(settings, suggest(request))
         patients = settings.pop("patients", settings["hospital_size"])

@@ -20,9 +20,11 @@ from tier_local.learning.data.image_files import IMAGE_SUFFIXES
 from tier_local.learning.data.layout import PATIENT_COLUMNS, Columns, Header, get_nested, simplify_name
 from tier_local.learning.data.row_files import RowFile
 
+REQUEST_COLUMNS = ("prompt", "instruction", "question", "query")
+"""The names of prompts that ask the model for something."""
 COLUMN_ALIASES: Mapping[str, Sequence[str]] = {
     "messages": ("messages", "conversations", "conversation"),
-    "prompt": ("prompt", "instruction", "question", "query", "text", "input"),
+    "prompt": (*REQUEST_COLUMNS, "text", "input"),
     "completion": ("completion", "output", "response", "answer", "answers.text", "label"),
     "context": ("contexts", "context.contexts", "context"),
     "options": ("options", "choices"),

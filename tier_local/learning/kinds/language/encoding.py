@@ -185,6 +185,8 @@ class Encoder(RecordEncoder[Example]):
             else None
         )
         """The Jinja template that renders a conversation; None if messages are joined as plain text."""
+        self.message_end = "" if data.template == "raw" else "\n"
+        """Without a template, this follows each message."""
         control = [*get_control_tokens(tokenizer), *([images.placeholder] if images else ())]
         self._control = re.compile("|".join(map(re.escape, control)) or r"(?!)")
         # Any rare character can become the unknown token, which is harmless unless it also ends a turn.
@@ -538,7 +540,7 @@ class Encoder(RecordEncoder[Example]):
         self, messages: list[dict[str, str]], add_generation_prompt: bool = False, **options: Any
     ) -> str:
         if self.chat_template is None:
-            return "".join(f"{message['content']}\n" for message in messages)
+            return "".join(message["content"] + self.message_end for message in messages)
         try:
             rendered: str = self.tokenizer.apply_chat_template(
                 list(map(_to_parts, messages)),
@@ -565,7 +567,7 @@ class Encoder(RecordEncoder[Example]):
         eos: str | None = self.tokenizer.eos_token
         if eos is None or any(found.end() == len(text.rstrip()) for found in self._control.finditer(text)):
             return text
-        return text.rstrip("\n") + eos if self.data.template == "plain" else text + eos
+        return text.rstrip("\n") + eos if self.chat_template is None else text + eos
 
     def _end_of_turn(self, text: str) -> int:
         """Return the offset where the last turn ends, excluding whitespace after its control token."""

@@ -287,7 +287,8 @@ def _build_chat_template(tokenizer: PreTrainedTokenizerFast, encoder: Encoder, t
         # The sum fails for a list with an image, which would otherwise be printed.
         template = "{{ messages[-1]['content'] + '' }}"
     else:
-        plain = "{% for message in messages %}{{ message['content'] + '\\n' }}{% endfor %}"
+        message = f"message['content'] + {encoder.message_end!r}"
+        plain = "{% for message in messages %}{{ " + message + " }}{% endfor %}"
         template = encoder.chat_template or plain
     template = _JOIN_TEXT_PARTS + template if takes_parts and not encoder.images else template
     prompt_ids = tokenizer.apply_chat_template(

@@ -38,6 +38,7 @@ from tier_local.learning.kinds.fields import convert_to_json
 from tier_local.learning.kinds.language.chat_templates import join_reasoning, split_reasoning
 from tier_local.learning.kinds.language.columns import (
     MEDIA_PLACEHOLDER,
+    REQUEST_COLUMNS,
     describe_format,
     detect_columns,
     is_media_field,
@@ -254,6 +255,13 @@ class ConversationLayout(Layout):
         if system and turns and turns[0]["role"] != "system":
             turns = [_turn("system", system), *turns]
         return Conversation(tuple(turns), stratum, choice, patient, self._value(fields, "image"))
+
+    @property
+    def has_bare_texts(self) -> bool:
+        """Whether each prompt is one text, in a column that is not named like a question or instruction."""
+        names = set(map(simplify_name, self.columns.get("prompt", ())))
+        roles = self.columns.keys() - {"patient", "stratum"}
+        return roles == {"prompt", "completion"} and names.isdisjoint(REQUEST_COLUMNS)
 
     @property
     def trainer_roles(self) -> dict[str, str]:

@@ -73,6 +73,8 @@ _MAX_NAMES = 1000
 _MAX_NAME_CHARACTERS = 80
 _MAX_SYSTEM_CHARACTERS = 10_000
 _MAX_LABELS_IN_PROMPT = 20
+_EMBEDDING_PROMPT = 'This text: "{text}" means in one word: "'
+"""Makes the last position summarize the text (PromptEOL, arXiv:2307.16645)."""
 _COLUMN_NAME = re.compile(r"(?:[^\W\d]++[ :-]{0,2}){1,3}[0-9]{0,2}")
 """Up to three words and a small number: no sentence, date or identifier."""
 _SAMPLE_RECORDS, _SAMPLE_IMAGES = 2000, 200
@@ -342,6 +344,8 @@ def _fit_records(request: DraftRequest, model: Path) -> DraftSettings:
     options = dict(request.settings["data"].get("options", {}))
     image = _propose_images(stats, options, model, request.warn) if "image" in stats.roles else None
     data = _build_data_spec(stats, get_setting(request.settings, "data.system"), image)
+    if isinstance(data, ChoicesData) and _should_embed(request, data, layouts):
+        data = data.model_copy(update={"template": "raw", "prompt": _EMBEDDING_PROMPT})
     try:
         sample = _sample_records(stats, Encoder.load(tokenizer, data, model), layouts)
     except InvalidInputError as error:
@@ -382,6 +386,19 @@ def _fit_records(request: DraftRequest, model: Path) -> DraftSettings:
         "data": section,
         "adapter": {"trainable_token_indices": untrained or None},
     }
+
+
+def _should_embed(
+    request: DraftRequest, data: ChoicesData, layouts: Mapping[RowFile, ConversationLayout]
+) -> bool:
+    """Return whether a classifier should get a summary of each text, instead of a chat about it.
+
+    An adapter in the last layer cannot change what the model attends to. It reads only the last position,
+    which in a chat says little about the text. Questions and instructions still need the chat.
+    """
+    earlier = request.earlier_task
+    is_wanted = request.freeze_a if earlier is None else earlier.data.template == "raw"
+    return is_wanted and not data.system and all(each.has_bare_texts for each in layouts.values())
 
 
 def _review_json(stats: _DatasetStats, data: LanguageData) -> Iterator[str]:

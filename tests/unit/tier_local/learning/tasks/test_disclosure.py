@@ -240,3 +240,29 @@ def test_a_language_model_gets_noise_unless_the_author_opts_out(language: dict[s
         draft(rows, private=None, blocks=1, **language)
     with pytest.raises(InvalidInputError, match="conflicts"):
         draft(rows, private=False, epsilon=3, **language)
+
+
+@pytest.mark.parametrize(
+    ("column", "options", "is_embedded"),
+    [
+        ("text", {}, True),
+        ("note", {"prompt": "note"}, True),
+        ("question", {}, False),
+        ("text", {"system": "Is it urgent?"}, False),
+        ("text", {"private": False}, False),
+    ],
+)
+def test_the_last_layer_classifies_a_summary_of_a_bare_text(
+    column: str, options: dict[str, Any], is_embedded: bool, language: dict[str, Any]
+) -> None:
+    rows = [{"mrn": n, column: f"{n}?", "label": "ab"[n % 2]} for n in range(40)]
+    data = Draft.parse(draft(rows, **{"private": None} | options, **language).settings).to_spec().data
+    assert (data.template == "raw") == is_embedded
+
+
+def test_a_continued_classifier_keeps_its_prompt(language: dict[str, Any], tmp_path: Path) -> None:
+    rows = [{"mrn": n, "text": f"{n}?", "label": "ab"[n % 2]} for n in range(40)]
+    first = draft(rows, private=False, freeze_a=True, **language)
+    second = draft(rows, private=False, start_from=first.build(tmp_path).folder, **language)
+    assert second.settings["data"]["template"] == "raw"
+    assert second.settings["data"]["prompt"] == first.settings["data"]["prompt"]

@@ -275,11 +275,16 @@ def test_card_loads_an_adapters_base_in_the_precision_of_training(model: Path, t
     assert run_card(tmp_path)["base"].is_loaded_in_4bit
 
 
-@pytest.mark.parametrize("labels", [["A", "B", "C"], ["yes", "no", "unknown"], ["1", "11", "121", "2"]])
-def test_a_classifier_generates_a_label_and_stops(labels: list[str], model: Path, tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("labels", "template"),
+    [(["A", "B", "C"], "plain"), (["yes", "no", "unknown"], "raw"), (["1", "11", "121", "2"], "plain")],
+)
+def test_a_classifier_generates_a_label_and_stops(
+    labels: list[str], template: str, model: Path, tmp_path: Path
+) -> None:
     trained = Trained(WEIGHTS[0], model)
     data = {"kind": "choices", "labels": labels, "max_tokens": 99, "system": "Sort.", "prompt": "'{text}' is"}
-    spec = changed(trained.spec, data=data | {"template": "plain"})
+    spec = changed(trained.spec, data=data | {"template": template})
     for favoured, label in enumerate(labels):
         # The untrained model would write any token. Offsets make each label the evaluated one in turn.
         options = ExportOptions(label_offsets=100.0 * (np.arange(len(labels)) == favoured))

@@ -187,10 +187,11 @@ def test_unsplittable_template_is_rejected_with_a_remedy() -> None:
         Encoder(make_tokenizer(None), ChatData(kind="chat", max_tokens=9))
 
 
-def test_base_model_gets_plain_text_and_an_end_token() -> None:
+@pytest.mark.parametrize(("template", "prompt"), [("plain", "Why?\n"), ("raw", "Why?")])
+def test_base_model_gets_plain_text_and_an_end_token(template: str, prompt: str) -> None:
     tokenizer = make_tokenizer(None)
-    assert decode_example(tokenizer, encoded(tokenizer, chat_record("Why?", "So."), template="plain")) == (
-        "Why?\nSo.<|im_end|>",
+    assert decode_example(tokenizer, encoded(tokenizer, chat_record("Why?", "So."), template=template)) == (
+        f"{prompt}So.<|im_end|>",
         "So.<|im_end|>",
     )
 
@@ -321,7 +322,7 @@ def test_processor_chat_template(tmp_path: Path, own: str | None, processors: st
     assert load_tokenizer(tmp_path).chat_template == taken
 
 
-@pytest.mark.parametrize("template", ["model", "plain"])
+@pytest.mark.parametrize("template", ["model", "plain", "raw"])
 @pytest.mark.parametrize("system", [None, "Be brief."])
 @pytest.mark.parametrize("kind", ["chat", "choices"])
 def test_example_parts_match_the_context_and_target_tokens(
