@@ -32,9 +32,9 @@ CREATE TABLE api_tokens (
 	issuers JSON NOT NULL, 
 	UNIQUE (secret_hash)
 );
-INSERT INTO "api_tokens" VALUES(1799119124,'the hub',NULL,1,'38bb95b2255194bd0abbc3fdeff79f234dcf16dfd1af1de9e762791ca9c821b9','first admin','admin',NULL,NULL,1806895124,'[]');
-INSERT INTO "api_tokens" VALUES(1799119124,'the hub',NULL,2,'3f31c9fe13cbbc64a7e8241e152684ee1b345c42bdb98abffd35809bf5e253d2','first auditor','auditor',NULL,NULL,1806895124,'[]');
-INSERT INTO "api_tokens" VALUES(1799119124,'the hub',NULL,3,'044388e4bb1c8ce6f7b5250b82cf4f2801d91720e17d00ee38da26bde60cf64e','coordinator','coordinator',NULL,NULL,1806895124,'[]');
+INSERT INTO "api_tokens" VALUES(1799120263,'the hub',NULL,1,'e530a45b59823a5a063c26977840ead7b19afc555a979cbe31685be4d771e1b8','first admin','admin',NULL,NULL,1806896263,'[]');
+INSERT INTO "api_tokens" VALUES(1799120263,'the hub',NULL,2,'8e57e269dbda9aeb58216615d1d42862eac03ae2999ef539cf5b3114141836e4','first auditor','auditor',NULL,NULL,1806896263,'[]');
+INSERT INTO "api_tokens" VALUES(1799120263,'the hub',NULL,3,'44f9465115f4e1456483e77c02d4db2eb182b368bffdc89c31ac6a21fea8c018','coordinator','coordinator',NULL,NULL,1806896263,'[]');
 CREATE TABLE audit_check (
 	begun_unix_s BIGINT NOT NULL, 
 	checked_rows BIGINT NOT NULL, 
@@ -72,11 +72,11 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1799119124,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'b612f8ee3870464f976a9eea7c55c524',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0xab5be820a387d48c4f30e8c7ca3cf21febe3bca96f05451910a0d19ada9b8479');
-INSERT INTO "audit_log" VALUES(2,1799119124,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'046252bfee6444ed9815de1e5f70a057',NULL,'0xab5be820a387d48c4f30e8c7ca3cf21febe3bca96f05451910a0d19ada9b8479','0xdaa17031ad0d243a1c640c5354ed00f9cf28d83f3e24c11431d2427876153824');
-INSERT INTO "audit_log" VALUES(3,1799119124,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'fdab2de74a6a468482dbb0be9359192c',NULL,'0xdaa17031ad0d243a1c640c5354ed00f9cf28d83f3e24c11431d2427876153824','0xf1abc4fb0cc99e0a092f70c7c2ab0aafdb74af8730e66b18df578f41cddcf73f');
-INSERT INTO "audit_log" VALUES(4,1799119124,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'8e02ccbfec974244a676d4ff145e4aa9',NULL,'0xf1abc4fb0cc99e0a092f70c7c2ab0aafdb74af8730e66b18df578f41cddcf73f','0xa94d38d2f83bf18e93b8b7ef7b2757fb5dcfb2c95bb81af3bbf8f95223eb1649');
-INSERT INTO "audit_log" VALUES(5,1799119124,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'cd4e42bc189f4f5596ef57c5b3326a7a',NULL,'0xa94d38d2f83bf18e93b8b7ef7b2757fb5dcfb2c95bb81af3bbf8f95223eb1649','0x3961ef11e0198f1447b246a9d1594eb622a1672c895c07c931a255fee9081acd');
+INSERT INTO "audit_log" VALUES(1,1799120263,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'bcf8b92fe777429c80c46102a68c53b5',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0xd17b96d3eaf80429cf53ff0408d84e89c7fa21135ec3f01a066b3bfebe767ea9');
+INSERT INTO "audit_log" VALUES(2,1799120263,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'cb11aa8acca24ada9d02abea17b79937',NULL,'0xd17b96d3eaf80429cf53ff0408d84e89c7fa21135ec3f01a066b3bfebe767ea9','0x7cf9b8721a8107e3f6f5a9fa01e7274bd221acfc7f725f7f9cb6673d0c4ffb71');
+INSERT INTO "audit_log" VALUES(3,1799120263,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'2bc2e3a3067d48b0986c526948eadba5',NULL,'0x7cf9b8721a8107e3f6f5a9fa01e7274bd221acfc7f725f7f9cb6673d0c4ffb71','0x2f6b8efc44556cd689281ef72659c22b387fddf9a0424b64803bd13df4da97d0');
+INSERT INTO "audit_log" VALUES(4,1799120263,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'ab6df8dd18b24106b4e257fe0290c21a',NULL,'0x2f6b8efc44556cd689281ef72659c22b387fddf9a0424b64803bd13df4da97d0','0x96c12e06796b39fc02d979bb3bdc4bd1060caee17b0d156a948068c3d9ab21f7');
+INSERT INTO "audit_log" VALUES(5,1799120265,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'de27687600bd44d19cb1baa8d0752877',NULL,'0x96c12e06796b39fc02d979bb3bdc4bd1060caee17b0d156a948068c3d9ab21f7','0x1de7f330fe838c0288127334f1b74d83b06cfae936da7c7e076175eea867e41e');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -90,14 +90,14 @@ CREATE TABLE chain_blocks (
 	hash VARCHAR(66) NOT NULL, 
 	PRIMARY KEY (number)
 );
-INSERT INTO "chain_blocks" VALUES(1,'0x3e883dcb8901e1b6af8666f8247c1be1276b0d662077fde4bf8aa276086e81a7');
-INSERT INTO "chain_blocks" VALUES(2,'0xd891a8697fa9c30d78e4a7bff5347c747dd1d374ddbc04c230173a50663cb235');
-INSERT INTO "chain_blocks" VALUES(3,'0x5773ab8a8a718fbcac1d8c5b918ee5c0d9585f5aa801c9bb6c3098363cd1659e');
-INSERT INTO "chain_blocks" VALUES(4,'0xd8da2f1da4e73bce61d873e949d317e26f4aec6627bd44e08610a2a2975ec7a8');
-INSERT INTO "chain_blocks" VALUES(5,'0x78d4274afb87927bdfd30463b5b96e11458048697eb939e561ed10a9073d0833');
-INSERT INTO "chain_blocks" VALUES(6,'0x56e96ac90df7f68e86578920ee3422bbae4f1ce850428169d6b1afc7eb897acf');
-INSERT INTO "chain_blocks" VALUES(7,'0xa72602119e6b96a283d8c3689b37ba20c4454ac02474c20c3068830866b2541d');
-INSERT INTO "chain_blocks" VALUES(8,'0xc0998832d264c4442eaf83827fef93f508afb03a387ec597ad20d6d2eb452e51');
+INSERT INTO "chain_blocks" VALUES(1,'0xab2e63a4ef0e9a434aa3a58201c2810cc6ff0af40ba5093a740c0b7a6bfda10b');
+INSERT INTO "chain_blocks" VALUES(2,'0x96ec9f9d7a259de62979028b8502aa4972ceb5bcacfff0a2eba7fbdc7e38dae2');
+INSERT INTO "chain_blocks" VALUES(3,'0x84ddda1de7d544e20ad3ee954be76be242c03d8e5c64bb8d0e931ff88a82220b');
+INSERT INTO "chain_blocks" VALUES(4,'0xc40942e4dad46dd63c14b9fcfc68511c9614da9a5c17d86eb5ab0645d31ac9c5');
+INSERT INTO "chain_blocks" VALUES(5,'0x4861c4ef27add9c0fe4b0d3b2738f6d3e682133ef33b0850db5e89643f1857a5');
+INSERT INTO "chain_blocks" VALUES(6,'0x134a184083b8c877381b986cc082102f11cc06102c3953a1827f17d4254528c0');
+INSERT INTO "chain_blocks" VALUES(7,'0x0eb936f394c133fbfea7e858a048ad868454679a0915a92d08c981be2de2e513');
+INSERT INTO "chain_blocks" VALUES(8,'0xb7d661233ed6e0a383ffd64afa9b8deea3d0251555ccd25f50dcf72f07c95905');
 CREATE TABLE chain_cursor (
 	id BIGINT NOT NULL, 
 	number BIGINT NOT NULL, 
@@ -107,7 +107,7 @@ CREATE TABLE chain_cursor (
 	final_number BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-INSERT INTO "chain_cursor" VALUES(1,8,'0xc0998832d264c4442eaf83827fef93f508afb03a387ec597ad20d6d2eb452e51','0xa72602119e6b96a283d8c3689b37ba20c4454ac02474c20c3068830866b2541d',1799119124,8);
+INSERT INTO "chain_cursor" VALUES(1,8,'0xb7d661233ed6e0a383ffd64afa9b8deea3d0251555ccd25f50dcf72f07c95905','0x0eb936f394c133fbfea7e858a048ad868454679a0915a92d08c981be2de2e513',1799120265,8);
 CREATE TABLE chain_documents (
 	kind VARCHAR(20) NOT NULL, 
 	"key" VARCHAR(100) NOT NULL, 
@@ -117,7 +117,7 @@ CREATE TABLE chain_documents (
 	PRIMARY KEY (kind, "key", block)
 );
 INSERT INTO "chain_documents" VALUES('council','',1,2,'{"changed_block":1,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":null,"pay_weights_percent":{}}');
-INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":"0x9F159F7e8D3996F638CC0B562Abef158C6098A73","pay_weights_percent":{}}');
+INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":"0x577EB761c440F061AdD1fc1817d4e11c3F79374a","pay_weights_percent":{}}');
 CREATE TABLE chain_labels (
 	label VARCHAR(20) NOT NULL, 
 	value VARCHAR(100) NOT NULL, 
@@ -191,8 +191,8 @@ CREATE TABLE event_stream (
 	node VARCHAR(42), 
 	facts JSON NOT NULL
 );
-INSERT INTO "event_stream" VALUES(1,1799119125,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
-INSERT INTO "event_stream" VALUES(2,1799119125,'council.helper_named',NULL,NULL,NULL,'{"helper": "0x9F159F7e8D3996F638CC0B562Abef158C6098A73"}');
+INSERT INTO "event_stream" VALUES(1,1799120265,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
+INSERT INTO "event_stream" VALUES(2,1799120265,'council.helper_named',NULL,NULL,NULL,'{"helper": "0x577EB761c440F061AdD1fc1817d4e11c3F79374a"}');
 CREATE TABLE flower_runs (
 	id INTEGER NOT NULL, 
 	task BIGINT NOT NULL, 
@@ -440,32 +440,32 @@ CREATE TABLE worker_lease (
 	expires_unix_s BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
-CREATE INDEX ix_audit_log_task ON audit_log (task);
 CREATE INDEX ix_audit_log_node ON audit_log (node);
+CREATE INDEX ix_audit_log_task ON audit_log (task);
 CREATE INDEX ix_audit_log_principal ON audit_log (principal);
-CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
+CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
 CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
+CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
 CREATE INDEX ix_grants_token ON grants (token);
-CREATE INDEX ix_chain_documents_block ON chain_documents (block);
 CREATE UNIQUE INDEX ix_chain_documents_current ON chain_documents (kind, "key") WHERE replaced_block IS NULL;
+CREATE INDEX ix_chain_documents_block ON chain_documents (block);
 CREATE INDEX ix_chain_documents_replaced ON chain_documents (replaced_block) WHERE replaced_block IS NOT NULL;
 CREATE INDEX ix_chain_labels_block ON chain_labels (block);
 CREATE INDEX ix_chain_labels_key ON chain_labels (label, "key");
-CREATE INDEX ix_outbox_round ON outbox (task, round);
-CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
 CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
+CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
+CREATE INDEX ix_outbox_round ON outbox (task, round);
 CREATE INDEX ix_outbox_status ON outbox (status);
 CREATE INDEX ix_outbox_block_number ON outbox (block_number);
 CREATE INDEX ix_transactions_slot ON transactions (sender, nonce);
 CREATE INDEX ix_event_stream_round ON event_stream (task, round);
 CREATE INDEX ix_enrolments_node ON enrolments (node);
 CREATE INDEX ix_withdrawals_node ON withdrawals (node);
-CREATE INDEX ix_idempotency_keys_claimed_unix_s ON idempotency_keys (claimed_unix_s);
 CREATE INDEX ix_idempotency_keys_account ON idempotency_keys (account);
+CREATE INDEX ix_idempotency_keys_claimed_unix_s ON idempotency_keys (claimed_unix_s);
 CREATE INDEX ix_flower_runs_round ON flower_runs (task, round);
-CREATE INDEX ix_sessions_token ON sessions (token);
 CREATE INDEX ix_sessions_user ON sessions (user);
+CREATE INDEX ix_sessions_token ON sessions (token);
 CREATE INDEX ix_passkeys_user ON passkeys (user);
 DELETE FROM "sqlite_sequence";
 INSERT INTO "sqlite_sequence" VALUES('api_tokens',3);
