@@ -88,16 +88,19 @@ def test_a_job_under_another_policy_is_refused_by_rule(config: NodeConfig, tmp_p
     assert refusal.value.rule == "policy_changed"
 
 
-def test_queries_share_a_process_until_it_dies_or_the_settings_change(config: NodeConfig) -> None:
-    def find_worker() -> int:
-        (pid,) = (each.pid for each in psutil.Process().children() if str(config.file) in each.cmdline())
-        return pid
+def find_worker(config: NodeConfig) -> int:
+    # A zombie that an earlier test has left has no command line.
+    children = (each for each in psutil.process_iter(["ppid", "cmdline"]) if each.info["ppid"] == os.getpid())
+    (pid,) = (each.pid for each in children if str(config.file) in (each.info["cmdline"] or ()))
+    return pid
 
+
+def test_queries_share_a_process_until_it_dies_or_the_settings_change(config: NodeConfig) -> None:
     with closing(NetworkQuery(config)) as query:
         assert query.status().sites == (SiteStatus(name="one"),)
-        pid = find_worker()
+        pid = find_worker(config)
         assert query.offer([], b"file").training_sites == ("one",)
-        assert find_worker() == pid
+        assert find_worker(config) == pid
         os.kill(pid, signal.SIGKILL)
         assert query.status().sites == (SiteStatus(name="one"),)
         # As an editor does, so that the old sandbox does not allow the new file.
@@ -119,8 +122,7 @@ def test_a_worker_has_no_thread_outside_its_sandbox(
     monkeypatch.setenv("OPENBLAS_NUM_THREADS", "2")
     with closing(NetworkQuery(config)) as query:
         query.status()
-        (worker,) = (each for each in psutil.Process().children() if str(config.file) in each.cmdline())
-        statuses = [file.read_text() for file in Path(f"/proc/{worker.pid}/task").glob("*/status")]
+        statuses = [file.read_text() for file in Path(f"/proc/{find_worker(config)}/task").glob("*/status")]
     assert {each.partition("NoNewPrivs:")[2].split()[0] for each in statuses} == {"1"}
 
 

@@ -37,7 +37,7 @@ def task(tmp_path_factory: pytest.TempPathFactory) -> collegium.Task:
     random_llama.write(model := tmp_path_factory.mktemp("lora") / "model")
     drafted = collegium.draft(make_rows(200, 0), model, rounds=1, model_cache=model.with_name("cache"))
     # The random model reads little but the last tokens.
-    return drafted.update(data={"prompt": "{text}"})
+    return drafted.update(data={"template": "plain", "prompt": "{text}"})
 
 
 @pytest.fixture(scope="module")
