@@ -69,7 +69,7 @@ _PLAIN_POSITIVES = {("0", "1"), ("no", "yes"), ("n", "y"), ("false", "true"), ("
 _OPT_OUT = "pass --no-private (in Python, private=False), which each hospital must allow with a waiver"
 _PROBES_REMEDY = "Pass public or synthetic ones with --probes, or --public-sample if this sample is such."
 _PRIVATE_LORA_COST = (
-    "that costs quality: in the benchmark privacy.lora, a classifier keeps about three quarters of the "
+    "that costs quality: in the benchmark privacy.lora, a classifier keeps 80 to 90% of the "
     "accuracy that it has with --no-private, and less unless a network's hospitals share their noise"
 )
 
