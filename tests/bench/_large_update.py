@@ -160,6 +160,7 @@ def _store_task(hub: Consortium, folder: Path) -> TaskSpec:
     zeros = ((tensor.name, np.zeros(tensor.shape, np.float32)) for tensor in manifest.tensors)
     return task_spec(
         manifest,
+        purpose="Measures the memory for a large update.",
         initial_adapter_digest=upload_adapter(hub, folder, manifest, zeros),
         adapter={"method": "full"},
         compression={"method": "quantized_delta"},
