@@ -9,7 +9,8 @@ tokens on average and 20 at most, so a CPU trains in minutes. Codes are sampled 
 hospitals share one, and none trains on a test code. The split is not IID: most of a network's records come
 from the four or five letters of its specialty.
 
-Output: ``test.jsonl`` and ``NETWORK/hospital-N/{train,heldout}.jsonl``, with lines ``{"text", "label"}``.
+Output: ``NETWORK/hospital-N/{train,heldout,test}.jsonl``, as `simulate` takes them, and all hospitals' test
+records in ``test.jsonl``. The lines are ``{"text", "label"}``.
 """
 
 import json
@@ -82,9 +83,7 @@ def build(
     rng = random.Random(seed)
     pools = {letter: _shuffled(codes, rng) for letter, codes in list_codes().items()}
     pools = {letter: pool[:CODES_PER_LETTER] for letter, pool in pools.items()}
-    test = _take(pools, _even_counts(_TEST_RECORDS, LETTERS))
-    folder.mkdir(parents=True, exist_ok=True)
-    write_records(folder / "test.jsonl", _shuffled(test, rng))
+    test = _shuffled(_take(pools, _even_counts(_TEST_RECORDS, LETTERS)), rng)
     records = hospitals_per_network * (train_records + _HELDOUT_RECORDS)
     for name, specialty in zip(network_names, SPECIALTIES, strict=True):
         records_taken = _draw_network_records(pools, specialty, records, rng)
@@ -96,6 +95,9 @@ def build(
             heldout, train = _split_evenly(of_hospital, _HELDOUT_RECORDS)
             write_records(hospital / "train.jsonl", _shuffled(train, rng))
             write_records(hospital / "heldout.jsonl", _shuffled(heldout, rng))
+    write_records(folder / "test.jsonl", test)
+    for at, hospital in enumerate(hospitals := sorted(folder.glob("*/*/"))):
+        write_records(hospital / "test.jsonl", test[at :: len(hospitals)])
     unused = (f"{code.text}\n" for pool in pools.values() for code in pool)
     (folder / PUBLIC_TEXTS_FILE).write_text("".join(unused), encoding="utf-8")
 

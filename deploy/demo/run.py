@@ -1,10 +1,9 @@
 """One run of the demo: a deployed simulation on bundled data or the user's, and the export of its model."""
 
-import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from functools import partial
 from pathlib import Path
+from typing import Any
 
 from collegium.common.cli.output import print_status
 from contracts.task.base_model import FolderSource
@@ -13,12 +12,11 @@ from deploy.consortium.layout import RunLayout
 from deploy.consortium.simulation import simulate
 from deploy.demo import icd10, random_llama, toy_data
 from deploy.demo.profile import DEMO, DEMO_PARAMETERS, Profile
-from tier_local.learning.data.records import HELDOUT_FILE, TEST_FILE
+from tier_local.learning.data.records import HELDOUT_FILE
 from tier_local.learning.models import model_cache
 from tier_local.learning.models.auto_class import load_config
 from tier_local.learning.models.model_size import count_parameters, recommend_learning_rate
 from tier_local.learning.run import Run
-from tier_local.learning.tasks.check import write_lines
 from tier_local.learning.tasks.drafting import add_probes, draft
 from tier_local.learning.tasks.task import Task
 from tier_local.site.policy.resources import within_free_memory
@@ -56,26 +54,31 @@ def run_demo(profile: Profile, options: DemoOptions, deployment: LocalDeployment
     """
     layout = deployment.layout
     deployment.console.print("Preparing the hospitals' data and the base model")
-    train = partial(
-        simulate, terms=profile.terms, baselines=options.baselines, learning_curve=True, deployed=deployment
-    )
+    arguments: dict[str, Any] = {"policy": POLICY}
     if options.data is None:
         if not profile.is_private:
             deployment.console.print("The demo's data is public, so it adds no privacy noise; --private does")
-        run = train(write_bundled_data(profile, options, layout), layout.data, policy=POLICY)
+        task = prepare_example(profile, options, layout)
     else:
         task, limit = draft_trial(options.data, profile, options)
         print_status(f"Using at most {limit:,} records of {options.data.name}, and {_STEPS} steps per round.")
-        run = train(
-            task,
-            options.data,
-            networks=len(profile.networks),
-            hospitals=profile.hospitals_per_network,
-            skew=_SKEW,
-            limit=limit,
-            seed=options.seed,
-            policy=POLICY | {"min_group_records": 1},
-        )
+        arguments = {
+            "networks": len(profile.networks),
+            "hospitals": profile.hospitals_per_network,
+            "skew": _SKEW,
+            "limit": limit,
+            "seed": options.seed,
+            "policy": POLICY | {"min_group_records": 1},
+        }
+    run = simulate(
+        task,
+        options.data or layout.data,
+        terms=profile.terms,
+        baselines=options.baselines,
+        learning_curve=True,
+        deployed=deployment,
+        **arguments,
+    )
     base_model = run.spec.base_model
     folder = None if base_model.source.kind == "hub" else model_cache.find(base_model, run.model_cache)
     with within_free_memory():
@@ -117,8 +120,8 @@ def draft_trial(data: Path, profile: Profile, options: DemoOptions) -> tuple[Tas
     return trial, min(_MAX_RECORDS, max(_MIN_RECORDS, records))
 
 
-def write_bundled_data(profile: Profile, options: DemoOptions, layout: RunLayout) -> Task:
-    """Write the records of a profile's hospitals to `layout.data`, and return its task."""
+def prepare_example(profile: Profile, options: DemoOptions, layout: RunLayout) -> Task:
+    """Generate a profile's data set in `layout.data`, and return its task, whose settings are pinned."""
     task, folder = Task.load(profile.draft, options.model_cache), layout.data
     if profile.name == "tiny":
         toy_data.build(options.seed, folder, profile.networks, profile.hospitals_per_network)
@@ -129,13 +132,6 @@ def write_bundled_data(profile: Profile, options: DemoOptions, layout: RunLayout
         icd10.build(options.seed, folder, profile.networks, profile.hospitals_per_network, records)
         if profile.is_private:
             task = task.update(public_texts=str(folder / icd10.PUBLIC_TEXTS_FILE))
-    # Both data sets have one balanced test set, of which each hospital gets a share.
-    lines = (folder / TEST_FILE).read_bytes().splitlines(keepends=True)
-    hospitals = [file.parent for file in sorted(folder.glob(f"*/*/{HELDOUT_FILE}"))]
-    for at, hospital in enumerate(hospitals):
-        write_lines(hospital, {TEST_FILE: lines[at :: len(hospitals)]})
-    if not profile.is_private:
-        return task
     # The data is public, and a private task has no other use for its held-out records.
-    heldout = (line for each in hospitals for line in (each / HELDOUT_FILE).read_bytes().splitlines())
-    return add_probes(task, list(map(json.loads, heldout)), print_status)
+    heldout = sorted(folder.rglob(HELDOUT_FILE))
+    return add_probes(task, heldout, print_status) if profile.is_private else task

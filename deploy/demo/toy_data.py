@@ -40,7 +40,9 @@ def build(seed: int, folder: Path, network_names: Sequence[str], hospitals_per_n
             _write(site / "train.jsonl", [_record(generator, favourite) for _ in range(_TRAIN_RECORDS)])
             # Balanced, so that voters score every label.
             _write(site / "heldout.jsonl", _balanced(generator, _HELDOUT_RECORDS))
-    _write(folder / "test.jsonl", _balanced(generator, _TEST_RECORDS))
+    _write(folder / "test.jsonl", test := _balanced(generator, _TEST_RECORDS))
+    for at, site in enumerate(sites := sorted(folder.glob("*/*/"))):
+        _write(site / "test.jsonl", test[at :: len(sites)])
 
 
 def _balanced(generator: random.Random, count: int) -> list[dict[str, str]]:

@@ -47,6 +47,9 @@ def _shuffle_records(folder: Path, order: random.Random) -> None:
 def _write_icd10(folder: Path) -> DraftSettings:
     """The demo's records: four specialised networks of two hospitals."""
     (toy_data if TINY else icd10).build(0, folder, PROFILE.networks, PROFILE.hospitals_per_network)
+    # They repeat the pooled test set, so shuffling would move test records into the training files.
+    for share in folder.glob(f"*/*/{TEST_FILE}"):
+        share.unlink()
     # The drafted prompt lists all labels, which makes a record five times as long.
     return {"rounds": 3, "data": {"template": "plain", "prompt": "Diagnosis: {text}\nSee also:"}}
 

@@ -8,7 +8,7 @@ from deploy.consortium.consortium import Consortium
 from deploy.consortium.layout import RunLayout
 from deploy.consortium.partition import find_hospitals
 from deploy.demo.profile import TINY, Profile
-from deploy.demo.run import POLICY, DemoOptions, write_bundled_data
+from deploy.demo.run import POLICY, DemoOptions, prepare_example
 from tests.support.task_specs import changed, task_spec
 
 SPEC = changed(task_spec(), initial_adapter_digest="0x" + "ab" * 32)
@@ -25,6 +25,6 @@ def create_consortium(
 
 def create_demo_consortium(profile: Profile, layout: RunLayout, model_cache: Path) -> Consortium:
     """Write the records and policies of a demo profile's hospitals, and build its task."""
-    task = write_bundled_data(profile, DemoOptions(model_cache), layout).update(terms=dict(profile.terms))
+    task = prepare_example(profile, DemoOptions(model_cache), layout).update(terms=dict(profile.terms))
     folders = find_hospitals(layout.data)
     return Consortium.create(task.build(layout.task), folders, layout, model_cache, policy=POLICY)

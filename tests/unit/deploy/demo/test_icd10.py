@@ -23,11 +23,13 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def test_splits_have_the_requested_sizes_and_are_disjoint(folder: Path) -> None:
-    files = sorted(folder.rglob("*.jsonl"))
+    files = sorted(folder.glob("*/*/*.jsonl"))
     sizes = Counter(len(records(file)) for file in files)
-    assert sizes == {400: 8, 48: 8, 300: 1}
+    assert sizes == {400: 8, 48: 8, 38: 4, 37: 4}
     texts = [text for file in files for text, _ in records(file)]
     assert len(set(texts)) == len(texts)
+    shares = [record for file in folder.glob("*/*/test.jsonl") for record in records(file)]
+    assert sorted(shares) == sorted(records(folder / "test.jsonl"))
 
 
 def test_the_test_codes_are_stratified(folder: Path) -> None:
@@ -38,7 +40,8 @@ def test_the_test_codes_are_stratified(folder: Path) -> None:
 def test_seven_tenths_of_a_network_are_its_specialty(folder: Path) -> None:
     assert sorted("".join(SPECIALTIES)) == list(LETTERS)
     for name, specialty in zip(NAMES, SPECIALTIES, strict=True):
-        labels = [label for file in folder.glob(f"{name}/*/*.jsonl") for _, label in records(file)]
+        files = [file for file in folder.glob(f"{name}/*/*.jsonl") if file.stem != "test"]
+        labels = [label for file in files for _, label in records(file)]
         assert sum(label in specialty for label in labels) == round(0.7 * len(labels))
         assert set(labels) == set(LETTERS)
 
