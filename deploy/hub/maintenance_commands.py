@@ -6,6 +6,7 @@ from pathlib import Path
 
 from collegium.common.cli.output import CommandError, bad_input
 from collegium.common.machine.backup_archive import BackupRequest, read_backup
+from collegium.common.machine.services import stop_services
 from collegium.common.system.privileges import acting_as, require_root_only
 from collegium.common.system.settings_file import upgrade_settings
 from contracts.protocol.deployment import OtherContractVersionError
@@ -25,12 +26,14 @@ from orchestrator.common.settings_file import DEFAULT_FILE
 class HubMaintenance:
     """The hub's `RoleMaintenance`."""
 
-    units = (TARGET, *(f"collegium-{component}.service" for component in Component))
-
     def find_settings(self, given: Path | None) -> Path:
         """Return the path of hub.toml."""
         _select(given)
         return require_settings_file()
+
+    def stop(self, file: Path) -> None:
+        """Stop all components."""
+        stop_services("hub", file, [TARGET, *(f"collegium-{component}.service" for component in Component)])
 
     def back_up(self, file: Path, request: BackupRequest) -> list[str]:
         """Write a backup. Raises `CommandError` afterwards if it lacks damaged artifacts."""

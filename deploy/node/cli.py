@@ -3,7 +3,6 @@
 import os
 import socket
 from collections.abc import Mapping
-from contextlib import nullcontext
 from enum import StrEnum
 from importlib.util import find_spec
 from pathlib import Path
@@ -16,7 +15,6 @@ from collegium.common.http.ca_bundle import CA_VARIABLE
 from collegium.common.machine.commands import (
     ConfigOption,
     chown_subfolder,
-    make_folder,
     option_or_prompt,
     run_as_owner,
 )
@@ -25,6 +23,7 @@ from collegium.common.machine.installation import Installation
 from collegium.common.machine.maintenance_cli import InitOptions, build_maintenance_app
 from collegium.common.machine.operations import tokens
 from collegium.common.machine.operations.commands import add_commands
+from collegium.common.machine.services import audit_start
 from collegium.common.system.privileges import require_root_only
 from collegium.common.system.settings_file import find_settings
 from collegium.common.system.setup import enable_unit, require_systemd
@@ -119,21 +118,17 @@ def init(
             supernode_port=(supernode_port, config.supernode_port),
         )
     owner = None if owner_key_file is None else read_key(owner_key_file)
-    make_folder(home, installation.user)
-    with installation.audit_invite() if parsed_invite else nullcontext():
+    with installation.set_up(has_invite=parsed_invite is not None):
         summary = run_as_owner(
             home, setup.NodeSummary, lambda: setup.set_up_node(home, parsed_invite, options, owner)
         )
-    config = setup.load_checked_config(settings_file)
-    # Only the default location: the node's user can edit node.toml.
-    if server_user is not None and config.server_kit == home / setup.SERVER_KIT:
-        chown_subfolder(home, setup.SERVER_KIT, server_user)
-    units = render_node_units(settings_file, config, summary.server_port)
-    lines = [
-        *installation.finish(units, config.proxy_url, config.api),
-        "Back up its keys with `collegium node backup`.",
-        *_describe_enrolment(vars(summary)),
-    ]
+        config = setup.load_checked_config(settings_file)
+        # Only the default location: the node's user can edit node.toml.
+        if server_user is not None and config.server_kit == home / setup.SERVER_KIT:
+            chown_subfolder(home, setup.SERVER_KIT, server_user)
+        units = render_node_units(settings_file, config, summary.server_port)
+        lines = installation.finish(units, config.proxy_url, config.api)
+    lines += ["Back up its keys with `collegium node backup`.", *_describe_enrolment(vars(summary))]
     if summary.ca_fingerprint:
         lines += ["", "Invite each hospital with `collegium node invite NAME --out FILE`."]
     lines += installation.describe_next_steps()
@@ -244,7 +239,9 @@ def start(
     with exit_on_error(translate_errors):
         if server_kit is not None:
             run_server(server_kit)
-        raise typer.Exit(run_node(config, only or list(NodePart), None))
+        if NodePart.API in (parts := only or list(NodePart)):
+            audit_start("node", find_settings("node", config))
+        raise typer.Exit(run_node(config, parts, None))
 
 
 @app.result_command("renew")

@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 
 from collegium.common.cli.output import bad_input
-from collegium.common.machine.commands import make_folder, run_as_owner
+from collegium.common.machine.commands import run_as_owner
 from collegium.common.machine.installation import Installation
 from collegium.common.machine.operations.commands import LocalCaller
 from collegium.common.machine.units import SYSTEM_UNIT_FOLDER, write_units
@@ -66,10 +66,10 @@ def certify_site(
             raise bad_input(f"{site.file} belongs to another network: move its folder away", "foreign_invite")
         return hospital.has_kit
 
-    make_folder(site.home, site.user)
-    if not run_as_owner(site.home, bool, set_up):
-        with LocalCaller("node", node.file, None).audited(f"certify the hospital {name}"):
-            certify_local_hospital(node.file, site.file)
+    with site.set_up(has_invite=False):
+        if not run_as_owner(site.home, bool, set_up):
+            with LocalCaller("node", node.file, None).audited(f"certify the hospital {name}"):
+                certify_local_hospital(node.file, site.file)
 
 
 def write_target() -> None:

@@ -149,9 +149,9 @@ def terminal(tmp_path: Path) -> Iterator[Terminal]:
 
 
 def files_in(folder: Path) -> dict[Path, tuple[bytes, int]]:
-    return {
-        path: (path.read_bytes(), path.stat().st_mtime_ns) for path in folder.rglob("*") if path.is_file()
-    }
+    """Return the files of a machine, apart from its audit log."""
+    files = (path for path in folder.rglob("*") if path.is_file() and not path.name.startswith("api.sqlite"))
+    return {path: (path.read_bytes(), path.stat().st_mtime_ns) for path in files}
 
 
 def find_children(node: psutil.Process, word: str) -> list[psutil.Process]:

@@ -17,7 +17,6 @@ from collegium.common.http.proxies import apply_proxy_settings
 from collegium.common.machine.commands import (
     ConfigOption,
     grant_read_access,
-    make_folder,
     option_or_prompt,
     owner_name,
     run_as_owner,
@@ -27,6 +26,7 @@ from collegium.common.machine.installation import Installation
 from collegium.common.machine.maintenance_cli import InitOptions, build_maintenance_app
 from collegium.common.machine.operations import tokens
 from collegium.common.machine.operations.commands import add_commands
+from collegium.common.machine.services import audit_start
 from collegium.common.system.privileges import find_owner, require_root_only
 from collegium.common.system.processes import die_with_parent
 from collegium.common.system.text_file import read_text
@@ -111,36 +111,35 @@ def init(
                 **installation.build_settings(),
             }
         )
-    make_folder(home, installation.user)
-    hospital = run_as_owner(home, hospitals.HospitalSettings, lambda: hospitals.init_hospital(file, text))
-    if text is None:
-        installation.require_unchanged(
-            hospital.proxy_url,
-            hospital.api,
-            data=(records and records.resolve(), hospital.data_folder.resolve()),
-            model_cache=(model_cache and model_cache.resolve(), hospital.model_cache.resolve()),
-            threads=(threads, hospital.threads),
-            device=(device, hospital.device),
-        )
-    if hospital.api is not None:
-        run_as_owner(home, type(None), lambda: ApiStore(file).create_first_token())
-    if invited is not None:
-        with installation.audit_invite():
+    with installation.set_up(has_invite=invited is not None):
+        hospital = run_as_owner(home, hospitals.HospitalSettings, lambda: hospitals.init_hospital(file, text))
+        if text is None:
+            installation.require_unchanged(
+                hospital.proxy_url,
+                hospital.api,
+                data=(records and records.resolve(), hospital.data_folder.resolve()),
+                model_cache=(model_cache and model_cache.resolve(), hospital.model_cache.resolve()),
+                threads=(threads, hospital.threads),
+                device=(device, hospital.device),
+            )
+        if hospital.api is not None:
+            run_as_owner(home, type(None), lambda: ApiStore(file).create_first_token())
+        if invited is not None:
             run_as_owner(home, str, lambda: hospitals.redeem_invite(file, invited, print_status).name)
-    key = run_as_owner(home, str, hospital.read_request_fingerprint)
-    # Grant access only to the folder given on the command line: the site's user can edit hospital.toml.
-    is_access_granted = (
-        records is not None
-        and records.is_dir()
-        and find_owner(home) is not None
-        and grant_read_access(owner_name(home), records, (*RECORD_FILES, REJECTED_FILE))
-    )
-    if model is not None:
-        typer.echo(f"fetching {model} …", err=True)
-        apply_proxy_settings(hospital.proxy_url, hospital.no_proxy)
-        wanted = str(Path(model).resolve()) if Path(model).is_dir() else model
-        run_as_owner(home, str, lambda: add_by_name(wanted, hospital.model_cache))
-    lines = installation.finish(render_hospital_units(file, hospital), hospital.proxy_url, hospital.api)
+        key = run_as_owner(home, str, hospital.read_request_fingerprint)
+        # Only to the folder given on the command line: the site's user can edit hospital.toml.
+        is_access_granted = (
+            records is not None
+            and records.is_dir()
+            and find_owner(home) is not None
+            and grant_read_access(owner_name(home), records, (*RECORD_FILES, REJECTED_FILE))
+        )
+        if model is not None:
+            typer.echo(f"fetching {model} …", err=True)
+            apply_proxy_settings(hospital.proxy_url, hospital.no_proxy)
+            wanted = str(Path(model).resolve()) if Path(model).is_dir() else model
+            run_as_owner(home, str, lambda: add_by_name(wanted, hospital.model_cache))
+        lines = installation.finish(render_hospital_units(file, hospital), hospital.proxy_url, hospital.api)
     if is_access_granted:
         lines.append(f"The user {owner_name(home)} may now read the records in {records} (through an ACL).")
     if invited is not None:
@@ -171,6 +170,8 @@ def start(
         hospital = Hospital.open(config)
         if parent is not None:
             die_with_parent(parent)
+        if only is not HospitalPart.SITE:
+            audit_start("hospital", hospital.file)
         if only is not HospitalPart.SITE and hospital.settings.api is not None:
             raise typer.Exit(supervise_services(hospital, with_site=only is None))
         if only is HospitalPart.API:

@@ -1,12 +1,15 @@
 """The steps of ``init`` that a node and a hospital share."""
 
+import json
 import os
 import shlex
 from collections.abc import Iterator, Mapping
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import contextmanager
+from dataclasses import replace
 
 from collegium.common.cli.output import bad_input
 from collegium.common.http.proxies import read_proxy_settings
+from collegium.common.machine.commands import call_as_owner, make_folder
 from collegium.common.machine.maintenance_cli import InitOptions
 from collegium.common.machine.operations.commands import LocalCaller
 from collegium.common.machine.units import install_units
@@ -14,6 +17,18 @@ from collegium.common.system.api_settings import API_FOLDER, DEFAULT_API_PORTS, 
 from collegium.common.system.privileges import resolve_folder
 from collegium.common.system.settings_file import CONFIG_VARIABLE, Machine, default_folder
 from collegium.common.system.setup import enable_unit, require_systemd
+from contracts.audit.log import AuditOutcome
+
+
+class _FirstCaller(LocalCaller):
+    """The first ``init``, which begins the audit log before there are settings."""
+
+    def audit(self, action: str, outcome: AuditOutcome, reason: str | None, detail: str | None) -> int:
+        """Append the row as the folder's owner."""
+        from collegium.common.machine.api.store import ApiStore
+
+        file, context = self.settings_file, replace(self.build_audit_context(action), reason=reason)
+        return call_as_owner(file.parent, int, lambda: ApiStore(file).audit(context, outcome, detail))
 
 
 class Installation:
@@ -56,11 +71,13 @@ class Installation:
                     "certificates, and need a new installation"
                 )
 
-    def audit_invite(self) -> AbstractContextManager[object]:
-        """Log the block as the use of an invite, unless the machine is new and so has no audit log."""
-        if self.is_new:
-            return nullcontext()
-        return LocalCaller(self._machine, self.file, None).audited("use an invite")
+    @contextmanager
+    def set_up(self, *, has_invite: bool) -> Iterator[None]:
+        """Create the folder, and log the block as an ``init``. It runs only after its first row."""
+        make_folder(self.home, self.user)
+        caller = (LocalCaller if self.file.exists() else _FirstCaller)(self._machine, self.file, None)
+        with caller.audited("init", json.dumps({"invite": "a file"}) if has_invite else None):
+            yield
 
     def finish(self, units: Mapping[str, str], proxy_url: str | None, api: ApiSettings | None) -> list[str]:
         """Install the units, start them if requested, and return what the operator must be told."""

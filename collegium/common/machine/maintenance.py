@@ -1,4 +1,4 @@
-"""Backup, restore and upgrade of the folder of a node or a hospital, each step as the folder's owner."""
+"""Stop, backup, restore and upgrade of a node or a hospital. Its files are handled as their owner."""
 
 import os
 import time
@@ -19,6 +19,7 @@ from collegium.common.machine.backup_archive import (
 from collegium.common.machine.commands import DECISIONS_FOLDER, make_folder, owner_name, run_as_owner
 from collegium.common.machine.errors import MachineStateError
 from collegium.common.machine.operations.commands import LocalCaller
+from collegium.common.machine.services import stop_services
 from collegium.common.machine.units import install_units
 from collegium.common.system.api_settings import (
     API_FOLDER,
@@ -53,6 +54,11 @@ class InstallationMaintenance:
     def find_settings(self, given: Path | None) -> Path:
         """Return the path of the settings."""
         return find_settings(self.machine, given)
+
+    def stop(self, file: Path) -> None:
+        """Stop the services, even if the audit log is locked or broken."""
+        with LocalCaller(self.machine, file, None).audited("stop", is_emergency=True):
+            stop_services(self.machine, file, self.units)
 
     def back_up(self, file: Path, request: BackupRequest) -> list[str]:
         """Write a backup, and return what the operator must be told."""

@@ -48,12 +48,11 @@ class InitOptions:
 class RoleMaintenance(Protocol):
     """A role's maintenance steps. Lines that a method returns or yields are for the operator."""
 
-    @property
-    def units(self) -> Sequence[str]:
-        """The names of all systemd units that the role can have."""
-
     def find_settings(self, given: Path | None) -> Path:
         """Return the path of the settings, given the value of ``--config``."""
+
+    def stop(self, file: Path) -> None:
+        """Stop the services of the machine with the settings ``file``, which need not be valid."""
 
     def back_up(self, file: Path, request: "BackupRequest") -> list[str]:
         """Back up the machine with the settings ``file``, which may be running."""
@@ -91,9 +90,7 @@ def build_maintenance_app(
     @app.result_command("stop")
     def stop(config: ConfigOption = None) -> CommandResult:
         """Stop the services that systemd or a plain `start` runs, and wait until they have ended."""
-        from collegium.common.machine.services import stop_services
-
-        stop_services(role, load().find_settings(config), load().units)
+        load().stop(load().find_settings(config))
         return CommandResult({"is_running": False}, f"The {role} is stopped.")
 
     @app.result_command("backup")

@@ -1,4 +1,4 @@
-"""Finding and stopping the services that ``start`` has started.
+"""Logging the start of services, and finding and stopping them.
 
 There is no PID file, whose number could be stale or forged. Instead, ``start`` gives its process a name such
 as `node@3fa9c1`, and a process can rename only itself.
@@ -7,17 +7,31 @@ as `node@3fa9c1`, and a process can rename only itself.
 import hashlib
 import re
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 from collegium.common.cli.exit_codes import ExitCode
 from collegium.common.cli.output import CommandError
+from collegium.common.machine.commands import run_operation
+from collegium.common.machine.operations.commands import LocalCaller
 from collegium.common.machine.units import SYSTEM_UNIT_FOLDER
+from collegium.common.system.isolation import Fork
 from collegium.common.system.processes import set_process_name, terminate_by_name
-from collegium.common.system.settings_file import MachineRole
+from collegium.common.system.settings_file import Machine, MachineRole
 from collegium.common.system.setup import has_systemd, run_system_command
 
 STOP_TIMEOUT_S = 90.0
 """The same as systemd's default."""
+
+
+def audit_start(machine: Machine, settings_file: Path) -> None:
+    """Log a `start`. It goes on without the log, or a broken log would also take down the API's `pause`.
+
+    Only for a `start` that includes the API's part: the units of the other parts cannot access the log.
+    """
+    write = partial(LocalCaller(machine, settings_file, None).audit_or_warn, "start", "started")
+    # In a child, because the service would keep SQLAlchemy in memory.
+    run_operation(write, type(None), Fork(keeps_files=True))
 
 
 def mark_as_service(role: MachineRole, settings_file: Path) -> None:

@@ -22,7 +22,7 @@ from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import contextmanager
 from dataclasses import KW_ONLY, dataclass, is_dataclass, replace
-from functools import cached_property
+from functools import cached_property, partial
 from inspect import Parameter, signature
 from pathlib import Path
 from types import ModuleType
@@ -180,6 +180,15 @@ class Caller(ABC):
         """Append a row about this caller's action to the audit log, and return its number."""
         return self.store.audit(replace(self.build_audit_context(action), reason=reason), outcome, detail)
 
+    def audit_or_warn(
+        self, action: str, outcome: AuditOutcome, reason: str | None = None, detail: str | None = None
+    ) -> None:
+        """Like `audit`, but only warn if the log is locked or broken."""
+        try:
+            self.audit(action, outcome, reason, detail)
+        except Exception as error:  # Whatever is wrong with the log, the caller must go on.
+            print_status(f"warning: the audit log lacks that `{action}` was {outcome}: {error}")
+
     @contextmanager
     def audited(
         self, action: str, inputs: str | None = None, *, is_emergency: bool = False
@@ -191,13 +200,7 @@ class Caller(ABC):
             inputs: What the log keeps of the inputs, as JSON.
             is_emergency: Wait at most a second for each row. Otherwise the block runs only after the first.
         """
-        change, writer = AuditedChange(), ThreadPoolExecutor(1)
-
-        def write(outcome: AuditOutcome, reason: str | None, detail: str | None) -> None:
-            try:
-                self.audit(action, outcome, reason, detail)
-            except Exception as error:  # Whatever is wrong with the log, the caller must learn the outcome.
-                print_status(f"warning: the audit log lacks that `{action}` was {outcome}: {error}")
+        change, writer, write = AuditedChange(), ThreadPoolExecutor(1), partial(self.audit_or_warn, action)
 
         def write_in_time(outcome: AuditOutcome, reason: str | None, detail: str | None) -> None:
             wait([writer.submit(write, outcome, reason, detail)], _EMERGENCY_AUDIT_WAIT_S)

@@ -330,7 +330,7 @@ def test_enrolment_through_the_hub_and_node_commands(
     assert made.exit_code == 0, made.output
     assert invite.secret not in made.output
     rows = ApiStore(node / "node.toml").list_events(None, 9).items
-    assert [each.outcome for each in rows] == ["started", "done"]
+    assert [each.outcome for each in rows] == ["started", "refused", "started", "done"]
     account = json.loads(made.stdout)["data"]["address"]
     certificate = node / "federation" / "server" / "startup" / "server.crt"
     fingerprint = subprocess.run(

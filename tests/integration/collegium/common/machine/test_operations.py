@@ -10,17 +10,19 @@ from contextlib import closing
 from dataclasses import dataclass, replace
 from functools import wraps
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import anyio
 import click
 import httpx
 import pytest
-import typer
 from fastapi.testclient import TestClient
 from typer.testing import CliRunner
 
+from collegium.cli.main import app
 from collegium.cli.plugins import load_command
+from collegium.common.access.audit_log import AuditLogRow
 from collegium.common.machine.api.store import ApiStore
 from collegium.common.machine.api.tokens import Scope
 from collegium.common.machine.errors import MachineStateError
@@ -44,6 +46,16 @@ OPERATIONS = {"hospital": HOSPITAL_OPERATIONS, "node": NODE_OPERATIONS}
 ALL = [(role, each) for role, operations in OPERATIONS.items() for each in operations]
 HANDWRITTEN = {"hospital": {"leakage"}, "node": {"join", "renew", "flock"}}
 VERBS = {"init", "start", "stop", "backup", "restore", "upgrade"}
+COMMANDS = {"hospital": hospital_cli, "node": node_cli}
+FIRST_CHANGES = (
+    "tier_local.nvflare.provisioning.hospital.init_hospital",
+    "tier_local.hospital.cli.run_site",
+    "tier_local.hospital.cli.supervise_services",
+    "deploy.node.setup.set_up_node",
+    "deploy.node.cli.run_node",
+    "collegium.common.machine.maintenance.stop_services",
+)
+"""What `init`, `start` and `stop` do first."""
 WITHOUT_ROUTE = {
     # They take a path on the machine, or a key.
     "hospital": {"recover_privacy_budget", "cache_model", "recalibrate_run"},
@@ -108,8 +120,9 @@ class Machine:
             if self.role == "node"
             else ["--task", SPEC.digest],
         }.get(operation.name, [])
-        app: typer.Typer = {"hospital": hospital_cli.app, "node": node_cli.app}[self.role]
-        done = CliRunner().invoke(app, [*map(str, words), f"--config={self.file}", "--json"])
+        done = CliRunner().invoke(
+            COMMANDS[self.role].app, [*map(str, words), f"--config={self.file}", "--json"]
+        )
         assert done.stdout, (done.stderr, done.exception)
         return json.loads(done.stdout)
 
@@ -230,6 +243,52 @@ def test_nothing_changes_while_the_audit_log_is_locked(
         if operation.route:
             assert machine.request(operation).status_code == 503
     assert (seen_logs, machine.read_files(), machine.read_log()) == ([], before, [])
+
+
+def run_verb(machine: Machine, verb: str, monkeypatch: pytest.MonkeyPatch) -> list[object]:
+    """Run `init`, `start` or `stop` up to its first change, and return the audit log if it got there."""
+    seen: list[object] = []
+
+    def change(*_: object, **__: object) -> None:
+        seen.append(machine.read_log())
+        raise MachineStateError("it was reached", "reached")
+
+    for name in FIRST_CHANGES:
+        monkeypatch.setattr(name, change)
+    words = [verb, f"--config={machine.file}"]
+    if verb == "init":
+        invite = SimpleNamespace(name="north", network="aurora", ca_fingerprint="ab" * 32)
+        monkeypatch.setattr(COMMANDS[machine.role], "_read_invite", lambda _: invite)
+        words = [verb, f"--folder={machine.file.parent}", f"--invite={machine.scratch / 'empty.json'}"]
+        if machine.role == "node":
+            words += ["--site=north", "--rpc-url=http://127.0.0.1:1", "--server-host=localhost"]
+    CliRunner().invoke(app, [machine.role, *words])
+    return seen
+
+
+@pytest.mark.parametrize("role", OPERATIONS)
+@pytest.mark.parametrize("verb", ["init", "start", "stop"])
+def test_a_verb_writes_its_row_before_a_change(
+    verb: str, machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if verb == "init":
+        shutil.rmtree(machine.file.parent)
+    assert run_verb(machine, verb, monkeypatch) == [[(verb, "started", None)]]
+    assert machine.read_log()[1:] == ([] if verb == "start" else [(verb, "refused", "reached")])
+
+
+@pytest.mark.parametrize("role", OPERATIONS)
+@pytest.mark.parametrize("verb", ["init", "start", "stop"])
+@pytest.mark.parametrize("is_broken", [False, True])
+def test_a_machine_starts_and_stops_without_its_audit_log_but_is_not_set_up(
+    verb: str, is_broken: bool, machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if verb == "init":
+        machine.file.unlink()
+    with closing(sqlite3.connect(machine.file.with_name("api") / "api.sqlite", isolation_level=None)) as log:
+        log.execute(f"DROP TABLE {AuditLogRow.__tablename__}" if is_broken else "BEGIN IMMEDIATE")
+        monkeypatch.setattr(Machine, "read_log", lambda _: [])
+        assert len(run_verb(machine, verb, monkeypatch)) == (verb != "init")
 
 
 @pytest.mark.parametrize("role", ["hospital"])

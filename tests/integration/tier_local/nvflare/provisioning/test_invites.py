@@ -104,7 +104,7 @@ def test_hospital_joins_once_and_renews_its_key(node: Path, tmp_path: Path) -> N
         joined = init(site, first)
     assert init(site, first) == joined
     rows = ApiStore(site / "hospital.toml").list_events(None, 9).items
-    assert [each.outcome for each in rows] == ["started", "done"]
+    assert [(each.operation, each.outcome) for each in rows] == 2 * [("init", "started"), ("init", "done")]
     assert init(tmp_path / "thief", first)["code"] == "invite_used"
     assert read_members(node.with_name("members"))["north"] == joined["key_fingerprint"]
 
