@@ -118,7 +118,7 @@ def test_restored_hospital_keeps_key_and_withdrawals_but_is_paused(hospital: Pat
     tokens = [(home / "api/operator.token").read_text().strip() for home in (hospital, new)]
     assert [ApiStore(after.file).authenticate(token) is not None for token in tokens] == [False, True]
     assert after.read_policy() == before.read_policy()
-    assert ApiStore(after.file).check_audit_log().rows == 5, "the withdrawal, the backup's start, the restore"
+    assert ApiStore(after.file).check_audit_log().rows == 7, "init, withdrawal, the backup's start, restore"
     assert file.stat().st_mode & 0o077 == 0
     restore(file, exit_code=3)
 
