@@ -30,8 +30,10 @@ from collegium.common.machine.units import COLLEGIUM_PROGRAM
 from collegium.verify.checks import verify_task
 from collegium.verify.deployed import describe_wrong_contracts
 from collegium.verify.discovery import find_deployment
+from contracts.api.lifecycle import NetworkTask, Participation
 from contracts.protocol.deployment import BUILTIN_CHAIN_ID, InvalidDeploymentError
 from contracts.protocol.invite import Invite
+from contracts.protocol.messages import Opening
 from contracts.protocol.phase import Phase
 from deploy.consortium.deployed.ports import reserve_port
 from deploy.hub.builtin_chain.gateway import MAX_REQUEST_BYTES, serve_chain
@@ -46,19 +48,32 @@ from orchestrator.chain.projection.lookups import chain_time_unix_s
 from orchestrator.composition import open_database
 from orchestrator.worker.loop import build_worker
 from tests.chain.anvil import RICH_KEYS, Anvil, connect_external
-from tests.chain.consortium import COUNCIL_KEYS, MEMBERS, OUTSIDER, ChainConsortium
+from tests.chain.consortium import (
+    COUNCIL_KEYS,
+    MEMBERS,
+    OUTSIDER,
+    OUTSIDER_KEY,
+    RELAYER_KEY,
+    ChainConsortium,
+    write_key,
+)
 from tests.chain.examples.test_check_round_web3 import SCRIPT
 from tests.chain.hub_folder import COUNCIL, HubFolder
 from tests.chain.provider import running_provider
+from tests.chain.scripted_nodes import RoundScript
 from tests.chain.test_validators_document import check_recipes, find_cast
 from tests.support.backup_keys import RECIPIENT, write_identity
+from tests.support.node_settings import set_settings
 from tests.support.orchestrator_double_rig import ClockDouble
 from tests.support.paths import REPOSITORY
 from tests.support.programs import require_program
+from tests.support.views import calldata
 from tests.support.waiting import until
 from tier_global.errors import ChainRewrittenError, ChainUnavailableError
 from tier_global.node.config import NodeConfig
-from tier_global.node.factory import connect_chain, resolve_rpc_endpoint
+from tier_global.node.database import StoredProposal
+from tier_global.node.factory import connect_chain, open_node_database, resolve_rpc_endpoint
+from tier_global.node.transaction import answer_early_end
 from tier_global.rounds.chain_view import ChainCheckpoint, JsonRpcChainView
 
 
@@ -280,6 +295,70 @@ def test_proxy_serves_the_chain(hub: HubFolder, tmp_path: Path) -> None:
         assert describe_wrong_contracts(resolve_rpc_endpoint(config), invite.deployment) is None
         with pytest.raises(ChainUnavailableError):
             connect_chain(config.model_copy(update={"hub_url": "https://elsewhere"})).node(MEMBERS[0])
+
+
+@pytest.mark.system
+def test_only_a_nodes_calls_in_a_round_are_free(hub: HubFolder, tmp_path: Path) -> None:
+    require_program("nginx")
+    settings, journal = hub.settings, journal_file(hub.settings)
+    (proxy := ProxySettings.from_settings(settings)).write()
+    with ensure_chain_runs(settings), running(proxy.command(), settings.proxy_address):
+        consortium = ChainConsortium.deploy(connect_external(hub.anvil.rpc_url, COUNCIL_KEYS[0]), tmp_path)
+        settings.deployment_file.write_bytes(consortium.deployment.to_json())
+        task = consortium.create_task()
+        consortium.request_round(task)
+        # The chain's service would mine the seed's block.
+        consortium.transact(OUTSIDER, b"")
+        consortium.advance(task)
+        node = (state := consortium.views.round(task, 1)).proposers[0]
+        consortium.submit_phase(task, RoundScript(silent_proposers=[node]))
+        consortium.send("Rounds", "announceEarlyEnd", task, 1, Phase.TRAINING, key=RELAYER_KEY)
+        key, rounds = consortium.nodes[node].key, consortium.deployment.rounds
+        file = set_settings(
+            tmp_path / "node.toml",
+            address=node,
+            rpc_url=f"{settings.public_url}/v1/rpc",
+            hub_url=settings.public_url,
+            hub_ca_file=str(settings.ca_file),
+            key_file=str(write_key(tmp_path / "node.key", key)),
+            deployment_file=str(settings.deployment_file),
+            allowed_bundles=[state.parent_digest],
+            network={"name": "north"},
+        )
+        chain = connect_chain(config := NodeConfig.load(file))
+        keep = calldata("Rounds", "keepDeadline", task, 1, Phase.TRAINING, node)
+
+        def assert_refused(sender_key: str = key, **changes: Any) -> None:
+            before, fields = journal.read_bytes(), {"to": rounds, "data": keep, "gas": 10**6, "gasPrice": 0}
+            with pytest.raises(RpcRejectedError):
+                chain.rpc.request("eth_sendRawTransaction", sign_transfer(sender_key, **fields | changes))
+            assert journal.read_bytes() == before
+
+        assert_refused(OUTSIDER_KEY)
+        assert_refused(to=OUTSIDER)
+        assert_refused(to=b"")
+        assert_refused(data=calldata("Rounds", "relay", [calldata("Rounds", "advance", task)]))
+        assert_refused(data=keep + bytes(2_048))
+        assert_refused(gas=30_000)
+        assert_refused(nonce=1)
+
+        hospitals = {"north": Participation(decision="ready", since_unix_s=0)}
+        report = NetworkTask(
+            spec_digest=state.parent_digest, task=task, decision="ready", hospitals=hospitals
+        )
+        assert answer_early_end(config, chain, task, report) is not None
+        assert chain.read(int, "Rounds", "earliestEndOf", task) > state.deadline_unix_s
+        assert_refused(nonce=1)
+
+        digests = dict.fromkeys(("adapter_digest", "report_digest"), consortium.artifacts.store(b"adapter"))
+        opening = Opening.parse({"node": node, "task": task, "round": 1, "context": state.context} | digests)
+        with open_node_database(config) as database:
+            database.store(StoredProposal(opening=opening, report="", seconds={}), task, 1, state.context)
+        assert answer_early_end(config, chain, task, report) is not None
+        assert chain.round(task, 1).awaited == ()
+        head = chain.rpc.head()
+    with ensure_chain_runs(settings):
+        assert Rpc(hub.anvil.rpc_url).head() == head
 
 
 @pytest.mark.system

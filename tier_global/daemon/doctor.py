@@ -111,7 +111,7 @@ def run_node_checks(
             checks.append(failed("admission", f"the signing key on chain is {node.signer}: correct key_file"))
         else:
             checks.append(ok("admission", f"{config.address} is in group {node.group}"))
-        # The hub can drop any transaction on its own chain, so gas would protect nothing there.
+        # On the built-in chain, a node's calls in a round are free.
         if not deployment.has_builtin_chain:
             checks.append(check_gas(chain, key.address))
     except ChainUnavailableError as error:

@@ -67,6 +67,9 @@ def transact(
     """
     call = CallData(chain.deployment.addresses[contract], encode_function(contract, function, *arguments))
     max_fee_wei = DEFAULT_MAX_FEE_WEI if is_automatic else None
+    if contract == "Rounds" and chain.deployment.has_builtin_chain:
+        # Nodes have no currency there, and these calls are free.
+        max_fee_wei = 0
     timeout_s = GRACE_PERIOD_S / 4 if is_automatic else CONFIRMATION_TIMEOUT_S
     sender = TransactionSender(chain.rpc, chain.deployment.chain_id, payer.reveal(), max_fee_wei=max_fee_wei)
     try:

@@ -6,7 +6,7 @@ The journal has one line of JSON per block, beginning with the genesis block.
 import os
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -18,6 +18,10 @@ from collegium.common.system.files import try_lock
 from deploy.hub.builtin_chain.anvil import Anvil, run_anvil
 
 _BALANCE_WEI = 10**27
+_MAX_FREE_BYTES = 2_048
+
+IsFree = Callable[[dict[str, Any]], bool]
+"""Tells whether an account without currency may send a transaction, which is given as in JSON-RPC."""
 
 
 class Genesis(BaseModel):
@@ -31,6 +35,8 @@ class _Block(BaseModel):
     time_unix_s: int
     transaction: str | None
     hash: str
+    has_base_fee: bool = True
+    """Only the blocks of version 0.2.0 have one."""
 
 
 def build_error(message: str, code: int = -32602) -> dict[str, Any]:
@@ -52,10 +58,12 @@ class JournaledChain:
     Args:
         anvil: An EVM that has replayed the journal.
         journal: The journal, positioned at its end.
+        is_free: Selects the calls that need no currency. The chain has no base fee, so only this keeps
+            unauthenticated clients from filling it. Such a call is mined only if it emits an event.
     """
 
-    def __init__(self, anvil: Anvil, journal: BinaryIO) -> None:
-        self._anvil, self._journal, self._lock = anvil, journal, threading.Lock()
+    def __init__(self, anvil: Anvil, journal: BinaryIO, is_free: IsFree) -> None:
+        self._anvil, self._journal, self._is_free, self._lock = anvil, journal, is_free, threading.Lock()
         self._failure: BaseException | None = None
         head = anvil.request("eth_getBlockByNumber", "latest", False)
         self._now_unix_s, self._is_head_empty = int(head["timestamp"], 16), not head["transactions"]
@@ -71,9 +79,9 @@ class JournaledChain:
             response = self._anvil.exchange("eth_sendRawTransaction", transaction)
             if "error" in response:
                 return response
-            if not self._anvil.request("eth_getBlockByNumber", "pending", False)["transactions"]:
+            if problem := self._find_problem(response["result"], len(transaction) // 2):
                 self._anvil.request("anvil_dropAllTransactions")
-                return build_error("the transaction cannot be mined now: check its nonce and its fee")
+                return build_error(problem)
             self._append(transaction)
             return response
 
@@ -82,6 +90,20 @@ class JournaledChain:
         with self._locked():
             if not self._is_head_empty:
                 self._append(None)
+
+    def _find_problem(self, transaction_hash: str, size_bytes: int) -> str | None:
+        """Return why the transaction in Anvil's pool must not be mined, or None."""
+        fields = self._anvil.request("eth_getTransactionByHash", transaction_hash)
+        is_funded = int(self._anvil.request("eth_getBalance", fields["from"], "latest"), 16) > 0
+        # Before the pending block is requested, because that executes the transaction.
+        if not is_funded and (size_bytes > _MAX_FREE_BYTES or not self._is_free(fields)):
+            return "insufficient funds: only a node's calls in a round are free"
+        pending = self._anvil.request("eth_getBlockByNumber", "pending", False)
+        if not pending["transactions"]:
+            return "the transaction cannot be mined now: check its nonce and its fee"
+        if not is_funded and not int(pending["logsBloom"], 16):
+            return "the call would fail, and only a successful one is free"
+        return None
 
     @contextmanager
     def _locked(self) -> Iterator[None]:
@@ -92,13 +114,16 @@ class JournaledChain:
                 # Deadlines pass in the pending block, so they need no empty blocks.
                 self._now_unix_s = max(self._now_unix_s, int(time.time()))
                 self._anvil.request("evm_setNextBlockTimestamp", self._now_unix_s)
+                _waive_base_fee(self._anvil)
                 yield
             except BaseException as error:
                 self._failure = error
                 raise
 
     def _append(self, transaction: str | None) -> None:
-        block = _Block(time_unix_s=self._now_unix_s, transaction=transaction, hash=_mine(self._anvil))
+        block = _Block(
+            time_unix_s=self._now_unix_s, transaction=transaction, hash=_mine(self._anvil), has_base_fee=False
+        )
         self._journal.write(block.model_dump_json().encode() + b"\n")
         self._journal.flush()
         os.fsync(self._journal.fileno())
@@ -106,8 +131,8 @@ class JournaledChain:
 
 
 @contextmanager
-def open_chain(file: Path) -> Iterator[JournaledChain]:
-    """Lock and replay a journal, and yield its chain.
+def open_chain(file: Path, is_free: IsFree = lambda _: False) -> Iterator[JournaledChain]:
+    """Lock and replay a journal, and yield its chain. `JournaledChain` describes ``is_free``.
 
     Raises:
         CommandError: The journal is missing, in use or damaged, or Anvil does not start.
@@ -129,13 +154,19 @@ def open_chain(file: Path) -> Iterator[JournaledChain]:
                 anvil.request("anvil_setBalance", address, hex(_BALANCE_WEI))
             for number, block in enumerate(blocks, start=1):
                 anvil.exchange("evm_setNextBlockTimestamp", block.time_unix_s)
+                if not block.has_base_fee:
+                    _waive_base_fee(anvil)
                 if block.transaction is not None:
                     anvil.exchange("eth_sendRawTransaction", block.transaction)
                 if _mine(anvil) != block.hash:
                     raise CommandError(f"block {number} has another hash, so {damaged}", code="damaged_chain")
             journal.truncate(len(data))
             os.fsync(journal.fileno())
-            yield JournaledChain(anvil, journal)
+            yield JournaledChain(anvil, journal, is_free)
+
+
+def _waive_base_fee(anvil: Anvil) -> None:
+    anvil.request("anvil_setNextBlockBaseFeePerGas", "0x0")
 
 
 def _mine(anvil: Anvil) -> str:
