@@ -431,18 +431,20 @@ def compute_points(votes: Votes) -> dict[str, int]:
 
     The proposers' shares of ``ROUND_POINTS`` follow their pay weights. A proposal that at least half of its
     judges passed earns its share, and one that a majority failed loses as much. A voter that does not reveal,
-    or does not attest the majority's aggregate, loses one share, unless a missing proposal has cost it one.
+    reveals a blank ballot, or does not attest the majority's aggregate, loses one share, unless a missing
+    proposal has cost it one.
 
-    An unearned share goes to nobody, so what a node reports never changes its own points.
+    An unearned share goes to nobody, so what a node measures never changes its own points.
     """
     drawn = (*votes.proposers, *votes.voters)
     aggregate = find_majority_digest(votes.attested.values(), len(votes.voters))
-    skipped = {
+    proposals = _scores_by_proposal(votes.opened, votes.voters, votes.reveals)
+    skipped = _find_blank_ballots(proposals.values(), votes.tolerance_micronats) | {
         node for node in votes.voters if node not in votes.reveals or votes.attested.get(node) != aggregate
     }
     without_proposal = set(votes.proposers).difference(votes.opened)
     shares = dict.fromkeys(drawn, 0) | dict.fromkeys(skipped - without_proposal, -1)
-    for node, scores in _scores_by_proposal(votes.opened, votes.voters, votes.reveals).items():
+    for node, scores in proposals.items():
         passed = sum(_is_given(score) and score >= -votes.tolerance_micronats for score in scores.values())
         # A tie of two judges may keep a proposal out of the model, but it still earns its share.
         if effect(scores.values()) < -votes.tolerance_micronats:
@@ -454,6 +456,17 @@ def compute_points(votes: Votes) -> dict[str, int]:
     return {
         node: count * (ROUND_POINTS * min(weights[node], total) // total) for node, count in shares.items()
     }
+
+
+def _find_blank_ballots(proposals: Collection[_Scores], tolerance_micronats: int) -> set[str]:
+    """Return the judges that scored no proposal, although one that they judged was decided.
+
+    One score is enough, or else a proposer could take a voter's pay by publishing its file late.
+    """
+    undecided = (Standing.UNSCORED, Standing.UNDECIDED)
+    decided = [each for each in proposals if _standing(each.values(), tolerance_micronats) not in undecided]
+    scoring = {judge for scores in proposals for judge, score in scores.items() if _is_given(score)}
+    return {judge for scores in decided for judge in scores} - scoring
 
 
 def find_faults(

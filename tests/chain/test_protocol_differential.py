@@ -315,6 +315,8 @@ class Fuzzer:
             )
         else:
             scores = tuple(self.score(state.opened[each]) for each in sort_addresses(state.opened))
+            if self.chance(0.1):
+                scores = (UNAVAILABLE_SCORE,) * len(scores)
             scores = self.usually(scores, (*scores, 0), (-LIMIT - 1, *scores[1:]))
             secret = messages.Reveal.model_construct(**place, scores_micronats=scores, salt=self.any_digest())
             hidden, sent, message = secret.commitment, state.commitments, secret.commit()
@@ -436,6 +438,9 @@ def play(seed: int) -> Counter[str]:
         fuzzer.harness.reached.update(map(repr, found))
         fuzzer.harness.reached["two seats"] += state.phase is Phase.FINAL and len(state.seats) == 2
         fuzzer.harness.reached["lost points"] += any(each.points < 0 for each in state.results)
+        fuzzer.harness.reached["blank ballot"] += state.phase is Phase.FINAL and any(
+            set(scores) == {UNAVAILABLE_SCORE} for scores in state.reveals.values()
+        )
     return fuzzer.harness.reached
 
 
@@ -447,6 +452,7 @@ def test_contracts_and_reference_agree_on_any_sequence_of_calls() -> None:
         *errors,
         "two seats",
         "lost points",
+        "blank ballot",
         *(event.__name__ for event in get_args(ContractEvent)),
     } - LEFT_TO_SOLIDITY
     missing |= {

@@ -45,10 +45,17 @@ def test_points_never_exceed_the_round_budget_in_any_message_order(votes: Votes)
 def test_only_a_rejected_proposal_or_a_skipped_vote_loses_points(votes: Votes) -> None:
     in_debt = {node for node, units in settlement.compute_points(votes).items() if units < 0}
     tallies = settlement.tally(votes.opened, votes.voters, votes.reveals, votes.tolerance_micronats)
-    skipped = {*votes.voters} - {*votes.reveals} - ({*votes.proposers} - {*votes.opened})
-    assert (
-        skipped - {*votes.proposers} <= in_debt <= skipped | {each.node for each in tallies if each.refused}
-    )
+    silent = {*votes.voters} - {*votes.reveals} - ({*votes.proposers} - {*votes.opened})
+    blank = {
+        voter
+        for voter, scores in votes.reveals.items()
+        if all(
+            each.node == voter or score == UNAVAILABLE_SCORE
+            for each, score in zip(tallies, scores, strict=True)
+        )
+    }
+    refused = {each.node for each in tallies if each.refused}
+    assert silent - {*votes.proposers} <= in_debt <= silent | blank | refused
 
 
 @given(rounds(), st.data())
@@ -57,12 +64,17 @@ def test_a_nodes_scores_never_change_its_points_and_withholding_them_never_pays(
 ) -> None:
     for node in {*votes.opened} & {*votes.reveals}:
         withheld = {voter: scores for voter, scores in votes.reveals.items() if voter != node}
-        changed = withheld | {node: [data.draw(SCORES) for _ in votes.opened]}
-        honest, silent, lying = (
-            settlement.compute_points(replace(votes, reveals=reveals))[node]
-            for reveals in (votes.reveals, withheld, changed)
+        silent = settlement.compute_points(replace(votes, reveals=withheld))[node]
+        honest, lying, unchanged = (
+            settlement.compute_points(replace(votes, reveals=withheld | {node: scores}))[node]
+            for scores in (
+                [data.draw(NUMBERS) for _ in votes.opened],
+                [data.draw(NUMBERS | st.just(BROKEN_SCORE)) for _ in votes.opened],
+                votes.reveals[node],
+            )
         )
         assert silent < honest == lying
+        assert unchanged in (silent, honest)
 
 
 @given(st.lists(NUMBERS, min_size=2, max_size=7), st.lists(NUMBERS, max_size=6))

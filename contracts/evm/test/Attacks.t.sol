@@ -246,7 +246,7 @@ contract AttacksTest is Funded {
         vm.assertEq(held(3), 80 * TOKEN);
     }
 
-    function test_Remains_OneOfThreeVotersCanZeroRivalsEffectsWithoutEarningMore() public {
+    function test_Remains_OneOfThreeVotersCanZeroRivalsEffectsAtTheCostOfItsShare() public {
         c.start(3, 4, 4);
         c.play();
         vm.assertEq(c.points(0), 333_333);
@@ -255,7 +255,7 @@ contract AttacksTest is Funded {
         c.score(only(0), 2, UNAVAILABLE_SCORE);
         c.play();
         assertStanding(1, Standing.Accepted, 0);
-        vm.assertEq(c.points(0), 333_333);
+        vm.assertEq(c.points(0), 0);
         assertFaults(0, 0, 0);
     }
 }

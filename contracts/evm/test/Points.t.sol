@@ -87,6 +87,27 @@ contract PointsTest is Base {
         vm.assertEq(c.points(3), 0);
     }
 
+    function test_OnlyABallotWithoutAnyScoreCostsTheShare() public {
+        for (uint256 i; i < 3; ++i) {
+            c.start(4, 4, 4);
+            for (uint256 j; j <= i; ++j) {
+                c.score(only(3), j, UNAVAILABLE_SCORE);
+            }
+            c.play();
+            vm.assertEq(c.points(3), i < 2 ? int256(250_000) : int256(0));
+            vm.assertEq(c.points(0), 250_000);
+        }
+    }
+
+    function test_UnavailableCostsNothingIfNoJudgedProposalWasDecided() public {
+        c.start(2, 2, 3);
+        c.score(ALL, 0, -1);
+        c.score(ALL, 1, UNAVAILABLE_SCORE);
+        c.play();
+        assertPhase(Phase.Rejected);
+        vm.assertEq(c.points(0), 0);
+    }
+
     function test_SkippingCostsAShareAlsoIfTheProposalEarnedNone() public {
         c.score(ALL, 3, -1);
         c.playWith(Phase.Attesting, first(3));

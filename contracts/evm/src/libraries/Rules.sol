@@ -231,10 +231,11 @@ library Rules {
     }
 
     /// @notice Returns the shares that a played round gives a drawn node: its proposal's, less one if it has skipped.
-    /// @dev They depend neither on the node's scores nor on whether the round is Final or Rejected, and an unearned
-    /// share goes to nobody. What a node reports therefore never changes its own points in a played round.
+    /// @dev They depend neither on the values of the node's scores nor on whether the round is Final or Rejected, and
+    /// an unearned share goes to nobody. What a node measures therefore never changes its points in a played round.
     /// @param isProposalMissing Whether it was drawn to propose, and opened no proposal.
-    /// @param hasSkipped Whether it was drawn to vote, and did not reveal or did not attest the majority's aggregate.
+    /// @param hasSkipped Whether it was drawn to vote, and did not reveal, revealed a blank ballot, or did not attest
+    /// the majority's aggregate.
     /// @param isSupported Whether at least half of its proposal's judges passed it. That includes a tie of two, which
     /// may keep the proposal out of the model. A sole judge does decide the pay, or else poison would earn a share.
     /// @param effectMicronats The effect of its proposal, or 0.

@@ -8,7 +8,7 @@ import "../Errors.sol" as Errors;
 import {IRegistry} from "../interfaces/IRegistry.sol";
 import {IRounds} from "../interfaces/IRounds.sol";
 import {Header, Participant, Results, Round, Seat, Series} from "../RoundState.sol";
-import {Fault, Phase, ResultView, Standing} from "../Types.sol";
+import {Fault, Phase, ResultView, Standing, UNAVAILABLE_SCORE} from "../Types.sol";
 import {Ballot, Rules, Tally} from "./Rules.sol";
 
 /// @title Settlement
@@ -108,6 +108,7 @@ library Settlement {
         (bytes32[] memory digests,) = _attestations(round);
         // Zero, like every voter's, if the round was rejected before Attesting.
         bytes32 aggregateDigest = Rules.majorityDigest(digests);
+        address[] memory proposers = _openedProposers(round);
         uint256 proposersWeight;
         for (uint256 i; i < round.seats.length; ++i) {
             Seat storage seat = round.seats[i];
@@ -117,7 +118,10 @@ library Settlement {
         for (uint256 i; i < round.seats.length; ++i) {
             Seat storage seat = round.seats[i];
             Participant storage node = round.participants[seat.node];
-            bool hasSkipped = node.voterRank != 0 && !(node.hasRevealed && node.attestedDigest == aggregateDigest);
+            bool hasSkipped = node.voterRank != 0
+                && (!node.hasRevealed
+                    || node.attestedDigest != aggregateDigest
+                    || _isBlank(round, proposers, seat.node));
             int256 shares = Rules.sharesEarned(
                 node.proposerRank != 0 && node.adapterDigest == 0,
                 hasSkipped,
@@ -217,6 +221,21 @@ library Settlement {
             results.nodes[i] = found[i].node;
             results.points[i] = found[i].points;
             results.faults[i] = found[i].fault;
+        }
+    }
+
+    /// @dev Returns whether a voter revealed UNAVAILABLE for all the others' proposals, although one was decided.
+    /// One score is enough, or else a proposer could take a voter's pay by publishing its file late.
+    function _isBlank(Round storage round, address[] memory proposers, address voter)
+        private
+        view
+        returns (bool isBlank)
+    {
+        for (uint256 p; p < proposers.length; ++p) {
+            if (proposers[p] == voter) continue;
+            if (round.participants[voter].scores[p] != UNAVAILABLE_SCORE) return false;
+            Standing standing = round.participants[proposers[p]].standing;
+            if (standing != Standing.Unscored && standing != Standing.Undecided) isBlank = true;
         }
     }
 

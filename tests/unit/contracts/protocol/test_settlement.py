@@ -113,6 +113,24 @@ def test_a_withheld_reveal_costs_a_share_whatever_the_proposal_earned(score: int
     assert settlement.compute_points(votes)[D] == units
 
 
+@pytest.mark.parametrize(
+    ("ballot", "units"),
+    [
+        ([UNAVAILABLE, UNAVAILABLE, UNAVAILABLE, 0], 0),
+        ([UNAVAILABLE, UNAVAILABLE, 0, 0], 250_000),
+        ([UNAVAILABLE, UNAVAILABLE, BROKEN, 0], 250_000),
+    ],
+)
+def test_only_a_ballot_without_a_score_for_another_costs_a_share(ballot: list[int], units: int) -> None:
+    votes = make_votes({node: [0, 0, 0, 0] for node in (A, B, C)} | {D: ballot}, (A, B, C, D))
+    assert settlement.compute_points(votes) == dict.fromkeys((A, B, C), 250_000) | {D: units}
+
+
+def test_unavailable_costs_nothing_if_no_judged_proposal_was_decided() -> None:
+    votes = make_votes({A: [0, UNAVAILABLE], B: [-LIMIT, 0]}, (A, B))
+    assert settlement.compute_points(votes) == {A: 0, B: 0}
+
+
 def test_an_absent_network_loses_only_the_share_of_its_proposal() -> None:
     votes = Votes(NODES[:4], NODES[:4], (A, B, C), dict.fromkeys((A, B, C), (0, 0, 0)), 100)
     assert settlement.compute_points(votes)[D] == 0

@@ -34,10 +34,10 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1799120298,'uid 0','host','submit records for task 0x5a24778dd5b6c4a2081f5e3c06f82f5437bc016aff6b61bf85f1224ade3d80c4',NULL,NULL,NULL,'started',NULL,'f6ae52f250af4e69b53c1a051b35dc59','0x84bdeb5ac8a7352268429e2ac0bdc9f89cd183345516a4f9a4ae503647b923b5','0x0000000000000000000000000000000000000000000000000000000000000000','0x7450396e9dc88bb9f48228040f04fbf218e0aa65dccfcf320d20f85b3523c236');
-INSERT INTO "audit_log" VALUES(2,1799120298,'uid 0','host','submit records for task 0x5a24778dd5b6c4a2081f5e3c06f82f5437bc016aff6b61bf85f1224ade3d80c4',NULL,NULL,NULL,'done',NULL,'58ae055a01224c7fae74aa79da28cc94','0xb7c0f458df5f62bb0f34591f888395cede5ef919fdab5d3431fc39c649958874','0x7450396e9dc88bb9f48228040f04fbf218e0aa65dccfcf320d20f85b3523c236','0x304b00fb5dbedb606b552c6058f5a69f9a57b77e94db64bc8991071e59a860f0');
-INSERT INTO "audit_log" VALUES(3,1799120300,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'started',NULL,'b939967eb2e34dc2a83fe740272bb3a3','0xff22ad0343e406b0cc72e272c75ddb207ad1363eb4691521784c3498989104eb','0x304b00fb5dbedb606b552c6058f5a69f9a57b77e94db64bc8991071e59a860f0','0xeca66def40bfb9197bdff6e9b2a3dc4a6e9953f9793953daece15f447e5b27c3');
-INSERT INTO "audit_log" VALUES(4,1799120300,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'done',NULL,'f80f3dbab9864627a52ce6e2636ed17b',NULL,'0xeca66def40bfb9197bdff6e9b2a3dc4a6e9953f9793953daece15f447e5b27c3','0xb393df62cab09caa35dcbf548e39b662c2a475b588c2dc11b6c667c4aefaa9f1');
+INSERT INTO "audit_log" VALUES(1,1799150559,'uid 0','host','submit records for task 0x5a24778dd5b6c4a2081f5e3c06f82f5437bc016aff6b61bf85f1224ade3d80c4',NULL,NULL,NULL,'started',NULL,'b9f3181fb9d84371abc4711a2e731cec','0x84bdeb5ac8a7352268429e2ac0bdc9f89cd183345516a4f9a4ae503647b923b5','0x0000000000000000000000000000000000000000000000000000000000000000','0x39b3590768e35a2fe7a4f0f999380483d5ca613c0a0b3fa94e45e5d8958e12aa');
+INSERT INTO "audit_log" VALUES(2,1799150560,'uid 0','host','submit records for task 0x5a24778dd5b6c4a2081f5e3c06f82f5437bc016aff6b61bf85f1224ade3d80c4',NULL,NULL,NULL,'done',NULL,'b335a20d18c6498499af476d08a09c98','0xb7c0f458df5f62bb0f34591f888395cede5ef919fdab5d3431fc39c649958874','0x39b3590768e35a2fe7a4f0f999380483d5ca613c0a0b3fa94e45e5d8958e12aa','0xdfaab6c8c65cf52b6ffc680f435451fce8d01e5d7b4c4fa2439820512138fffb');
+INSERT INTO "audit_log" VALUES(3,1799150565,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'started',NULL,'6fb719d5f3d54a6ea6d6a68e48302583','0xff22ad0343e406b0cc72e272c75ddb207ad1363eb4691521784c3498989104eb','0xdfaab6c8c65cf52b6ffc680f435451fce8d01e5d7b4c4fa2439820512138fffb','0x63670e94fcc797b64e39dcc3fb68795b8cee42fdfe8db50baf36dd2744435dcb');
+INSERT INTO "audit_log" VALUES(4,1799150565,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'done',NULL,'7a25f7ca613344e7bbdf03d1de567516',NULL,'0x63670e94fcc797b64e39dcc3fb68795b8cee42fdfe8db50baf36dd2744435dcb','0x68c1cda84b9b7aa3badd84912192cae92e504f7c9cd5223a2ca23b55935b3de9');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -56,12 +56,12 @@ CREATE TABLE sent_notices (
 	day BIGINT NOT NULL, 
 	PRIMARY KEY (digest)
 );
-CREATE INDEX ix_audit_log_node ON audit_log (node);
-CREATE INDEX ix_audit_log_task ON audit_log (task);
-CREATE INDEX ix_audit_log_principal ON audit_log (principal);
 CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
-CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
+CREATE INDEX ix_audit_log_principal ON audit_log (principal);
+CREATE INDEX ix_audit_log_task ON audit_log (task);
+CREATE INDEX ix_audit_log_node ON audit_log (node);
 CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
+CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
 DELETE FROM "sqlite_sequence";
 COMMIT;
 PRAGMA user_version = 0;

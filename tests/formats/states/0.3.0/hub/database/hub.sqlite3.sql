@@ -32,9 +32,9 @@ CREATE TABLE api_tokens (
 	issuers JSON NOT NULL, 
 	UNIQUE (secret_hash)
 );
-INSERT INTO "api_tokens" VALUES(1799120263,'the hub',NULL,1,'e530a45b59823a5a063c26977840ead7b19afc555a979cbe31685be4d771e1b8','first admin','admin',NULL,NULL,1806896263,'[]');
-INSERT INTO "api_tokens" VALUES(1799120263,'the hub',NULL,2,'8e57e269dbda9aeb58216615d1d42862eac03ae2999ef539cf5b3114141836e4','first auditor','auditor',NULL,NULL,1806896263,'[]');
-INSERT INTO "api_tokens" VALUES(1799120263,'the hub',NULL,3,'44f9465115f4e1456483e77c02d4db2eb182b368bffdc89c31ac6a21fea8c018','coordinator','coordinator',NULL,NULL,1806896263,'[]');
+INSERT INTO "api_tokens" VALUES(1799150494,'the hub',NULL,1,'0f1633a3409effddbb9a3c64d14fa1916b4a3e5c22102a63d5629c122abae25f','first admin','admin',NULL,NULL,1806926494,'[]');
+INSERT INTO "api_tokens" VALUES(1799150494,'the hub',NULL,2,'3311adda4fc99cbf981deec718a4ae01de671301e9d8cddb68fe7c48a039a00f','first auditor','auditor',NULL,NULL,1806926494,'[]');
+INSERT INTO "api_tokens" VALUES(1799150494,'the hub',NULL,3,'412a090dbe2243fd8f26b688498e34beea60601b8bcf76bcdb8ae9d0308fae46','coordinator','coordinator',NULL,NULL,1806926494,'[]');
 CREATE TABLE audit_check (
 	begun_unix_s BIGINT NOT NULL, 
 	checked_rows BIGINT NOT NULL, 
@@ -72,11 +72,11 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1799120263,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'bcf8b92fe777429c80c46102a68c53b5',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0xd17b96d3eaf80429cf53ff0408d84e89c7fa21135ec3f01a066b3bfebe767ea9');
-INSERT INTO "audit_log" VALUES(2,1799120263,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'cb11aa8acca24ada9d02abea17b79937',NULL,'0xd17b96d3eaf80429cf53ff0408d84e89c7fa21135ec3f01a066b3bfebe767ea9','0x7cf9b8721a8107e3f6f5a9fa01e7274bd221acfc7f725f7f9cb6673d0c4ffb71');
-INSERT INTO "audit_log" VALUES(3,1799120263,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'2bc2e3a3067d48b0986c526948eadba5',NULL,'0x7cf9b8721a8107e3f6f5a9fa01e7274bd221acfc7f725f7f9cb6673d0c4ffb71','0x2f6b8efc44556cd689281ef72659c22b387fddf9a0424b64803bd13df4da97d0');
-INSERT INTO "audit_log" VALUES(4,1799120263,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'ab6df8dd18b24106b4e257fe0290c21a',NULL,'0x2f6b8efc44556cd689281ef72659c22b387fddf9a0424b64803bd13df4da97d0','0x96c12e06796b39fc02d979bb3bdc4bd1060caee17b0d156a948068c3d9ab21f7');
-INSERT INTO "audit_log" VALUES(5,1799120265,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'de27687600bd44d19cb1baa8d0752877',NULL,'0x96c12e06796b39fc02d979bb3bdc4bd1060caee17b0d156a948068c3d9ab21f7','0x1de7f330fe838c0288127334f1b74d83b06cfae936da7c7e076175eea867e41e');
+INSERT INTO "audit_log" VALUES(1,1799150494,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'0ed6eac27abe4b4b91d90d3bbca1b7b2',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0xd87f0f65f2d0c122a250ed479753450f7c6b45887dcf7c9bab96b17e85db0699');
+INSERT INTO "audit_log" VALUES(2,1799150494,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'37f5eb5d6000420c838678ca30abf3c5',NULL,'0xd87f0f65f2d0c122a250ed479753450f7c6b45887dcf7c9bab96b17e85db0699','0x468c384b7715daf49571f34391facd14d99b8524e5bb2e3a30cce6b5ca803407');
+INSERT INTO "audit_log" VALUES(3,1799150494,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'51a19150cc6142b6a0002891f57b3be3',NULL,'0x468c384b7715daf49571f34391facd14d99b8524e5bb2e3a30cce6b5ca803407','0x065f214cc39bfc278d3dcdec8ce760671699a08524519debe56324358d8ec066');
+INSERT INTO "audit_log" VALUES(4,1799150494,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'436b9f5066a24ce8871c7d0a8c67e8d0',NULL,'0x065f214cc39bfc278d3dcdec8ce760671699a08524519debe56324358d8ec066','0xd6d3f37d87e0de4b541e108556ab4a0c869259d9f81d3d47b1440d404d5e8233');
+INSERT INTO "audit_log" VALUES(5,1799150496,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'84baacd5209b404fa1ddfcf668dd9951',NULL,'0xd6d3f37d87e0de4b541e108556ab4a0c869259d9f81d3d47b1440d404d5e8233','0x63e2b1d4d68bdef633e456019f4bf189d24ae944f4dc12559c994b6102ea5b0a');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -90,14 +90,14 @@ CREATE TABLE chain_blocks (
 	hash VARCHAR(66) NOT NULL, 
 	PRIMARY KEY (number)
 );
-INSERT INTO "chain_blocks" VALUES(1,'0xab2e63a4ef0e9a434aa3a58201c2810cc6ff0af40ba5093a740c0b7a6bfda10b');
-INSERT INTO "chain_blocks" VALUES(2,'0x96ec9f9d7a259de62979028b8502aa4972ceb5bcacfff0a2eba7fbdc7e38dae2');
-INSERT INTO "chain_blocks" VALUES(3,'0x84ddda1de7d544e20ad3ee954be76be242c03d8e5c64bb8d0e931ff88a82220b');
-INSERT INTO "chain_blocks" VALUES(4,'0xc40942e4dad46dd63c14b9fcfc68511c9614da9a5c17d86eb5ab0645d31ac9c5');
-INSERT INTO "chain_blocks" VALUES(5,'0x4861c4ef27add9c0fe4b0d3b2738f6d3e682133ef33b0850db5e89643f1857a5');
-INSERT INTO "chain_blocks" VALUES(6,'0x134a184083b8c877381b986cc082102f11cc06102c3953a1827f17d4254528c0');
-INSERT INTO "chain_blocks" VALUES(7,'0x0eb936f394c133fbfea7e858a048ad868454679a0915a92d08c981be2de2e513');
-INSERT INTO "chain_blocks" VALUES(8,'0xb7d661233ed6e0a383ffd64afa9b8deea3d0251555ccd25f50dcf72f07c95905');
+INSERT INTO "chain_blocks" VALUES(1,'0xfb6a6b37fbb576f5334c52d4a8469274934b04a115bd47537f66371f2578e4ed');
+INSERT INTO "chain_blocks" VALUES(2,'0xbcee59c88e1903629ad40cee05d4a23c119b3015812f63fed0fdbf0882b7cddf');
+INSERT INTO "chain_blocks" VALUES(3,'0xd3d84a396bc64273827294b8423f1be31ce31894afb671936dde6ef4e704c9be');
+INSERT INTO "chain_blocks" VALUES(4,'0xc0f4cbf92f976f5803fee2de4e59651d1d0956d9b8fef9c68a23a144220915f6');
+INSERT INTO "chain_blocks" VALUES(5,'0x605c6042e9145f5712284f2841d9987008980243f47e8ab21c77eeadf5287f4e');
+INSERT INTO "chain_blocks" VALUES(6,'0x74ca436c4a69dddf32e01e3a8769d525f2f1be842f92affc5d08dcbf62d2719e');
+INSERT INTO "chain_blocks" VALUES(7,'0x2d80d5ccb50f1c5a2a3ec7ff3ae5f4b293816017446ebc0256bfb7f819b04618');
+INSERT INTO "chain_blocks" VALUES(8,'0x5c750dcb6aac35648c3bcc5415eed3570af1cb2aad572601089cffe5403760e2');
 CREATE TABLE chain_cursor (
 	id BIGINT NOT NULL, 
 	number BIGINT NOT NULL, 
@@ -107,7 +107,7 @@ CREATE TABLE chain_cursor (
 	final_number BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-INSERT INTO "chain_cursor" VALUES(1,8,'0xb7d661233ed6e0a383ffd64afa9b8deea3d0251555ccd25f50dcf72f07c95905','0x0eb936f394c133fbfea7e858a048ad868454679a0915a92d08c981be2de2e513',1799120265,8);
+INSERT INTO "chain_cursor" VALUES(1,8,'0x5c750dcb6aac35648c3bcc5415eed3570af1cb2aad572601089cffe5403760e2','0x2d80d5ccb50f1c5a2a3ec7ff3ae5f4b293816017446ebc0256bfb7f819b04618',1799150496,8);
 CREATE TABLE chain_documents (
 	kind VARCHAR(20) NOT NULL, 
 	"key" VARCHAR(100) NOT NULL, 
@@ -117,7 +117,7 @@ CREATE TABLE chain_documents (
 	PRIMARY KEY (kind, "key", block)
 );
 INSERT INTO "chain_documents" VALUES('council','',1,2,'{"changed_block":1,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":null,"pay_weights_percent":{}}');
-INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":"0x577EB761c440F061AdD1fc1817d4e11c3F79374a","pay_weights_percent":{}}');
+INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":"0xd53844567aa74d60cd02a29602b1fC57AAd1b27f","pay_weights_percent":{}}');
 CREATE TABLE chain_labels (
 	label VARCHAR(20) NOT NULL, 
 	value VARCHAR(100) NOT NULL, 
@@ -191,8 +191,8 @@ CREATE TABLE event_stream (
 	node VARCHAR(42), 
 	facts JSON NOT NULL
 );
-INSERT INTO "event_stream" VALUES(1,1799120265,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
-INSERT INTO "event_stream" VALUES(2,1799120265,'council.helper_named',NULL,NULL,NULL,'{"helper": "0x577EB761c440F061AdD1fc1817d4e11c3F79374a"}');
+INSERT INTO "event_stream" VALUES(1,1799150497,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
+INSERT INTO "event_stream" VALUES(2,1799150497,'council.helper_named',NULL,NULL,NULL,'{"helper": "0xd53844567aa74d60cd02a29602b1fC57AAd1b27f"}');
 CREATE TABLE flower_runs (
 	id INTEGER NOT NULL, 
 	task BIGINT NOT NULL, 
@@ -440,23 +440,23 @@ CREATE TABLE worker_lease (
 	expires_unix_s BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-CREATE INDEX ix_audit_log_node ON audit_log (node);
-CREATE INDEX ix_audit_log_task ON audit_log (task);
-CREATE INDEX ix_audit_log_principal ON audit_log (principal);
 CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
-CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
+CREATE INDEX ix_audit_log_principal ON audit_log (principal);
+CREATE INDEX ix_audit_log_task ON audit_log (task);
+CREATE INDEX ix_audit_log_node ON audit_log (node);
 CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
+CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
 CREATE INDEX ix_grants_token ON grants (token);
 CREATE UNIQUE INDEX ix_chain_documents_current ON chain_documents (kind, "key") WHERE replaced_block IS NULL;
-CREATE INDEX ix_chain_documents_block ON chain_documents (block);
 CREATE INDEX ix_chain_documents_replaced ON chain_documents (replaced_block) WHERE replaced_block IS NOT NULL;
-CREATE INDEX ix_chain_labels_block ON chain_labels (block);
+CREATE INDEX ix_chain_documents_block ON chain_documents (block);
 CREATE INDEX ix_chain_labels_key ON chain_labels (label, "key");
+CREATE INDEX ix_chain_labels_block ON chain_labels (block);
 CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
-CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
 CREATE INDEX ix_outbox_round ON outbox (task, round);
 CREATE INDEX ix_outbox_status ON outbox (status);
 CREATE INDEX ix_outbox_block_number ON outbox (block_number);
+CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
 CREATE INDEX ix_transactions_slot ON transactions (sender, nonce);
 CREATE INDEX ix_event_stream_round ON event_stream (task, round);
 CREATE INDEX ix_enrolments_node ON enrolments (node);
@@ -464,8 +464,8 @@ CREATE INDEX ix_withdrawals_node ON withdrawals (node);
 CREATE INDEX ix_idempotency_keys_account ON idempotency_keys (account);
 CREATE INDEX ix_idempotency_keys_claimed_unix_s ON idempotency_keys (claimed_unix_s);
 CREATE INDEX ix_flower_runs_round ON flower_runs (task, round);
-CREATE INDEX ix_sessions_user ON sessions (user);
 CREATE INDEX ix_sessions_token ON sessions (token);
+CREATE INDEX ix_sessions_user ON sessions (user);
 CREATE INDEX ix_passkeys_user ON passkeys (user);
 DELETE FROM "sqlite_sequence";
 INSERT INTO "sqlite_sequence" VALUES('api_tokens',3);
