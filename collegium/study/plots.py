@@ -82,7 +82,7 @@ class ForestColumn:
             (
                 value,
                 "M-6 0l6-6 6 6-6 6z" if is_overall else "M-3-3h6v6h-6z",
-                -1e-6 <= self.axis.locate(estimate.value) <= 1 + 1e-6,
+                not estimate.is_undetermined and -1e-6 <= self.axis.locate(estimate.value) <= 1 + 1e-6,
             ),
         ]
         marks = f'<line x1="{low}" x2="{high}" y1="13" y2="13" stroke-width="1.5"/>' + "".join(

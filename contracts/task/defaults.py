@@ -211,6 +211,8 @@ def _recommend_tolerance(given: DraftSettings, records: int) -> float:
 def _recommend_for_privacy(given: DraftSettings, units: int, max_rate: float) -> DraftSettings:
     """Replace the settings that differential privacy cannot cover."""
     rate = _get_number(given, "privacy.sample_rate", min(max_rate, _MAX_BATCH_SIZE / units))
+    # Every network reads the spec, and the sample may be one hospital's patients.
+    step = 10 ** max(1, len(str(units)) - 2)
     return {
         "data": {"stratum_weights": "examples", "max_vote_examples": None},
         "training": {
@@ -223,7 +225,11 @@ def _recommend_for_privacy(given: DraftSettings, units: int, max_rate: float) ->
             "max_grad_norm": 0.1,
             "schedule": {"restart_warmup_steps": None},
         },
-        "privacy": {"sample_rate": round(rate, 5), "max_records_per_patient": 8},
+        "privacy": {
+            "sample_rate": round(rate, 5),
+            "max_records_per_patient": 8,
+            "hospital_size": step * math.ceil(units / step),
+        },
         "aggregation": {"rule": "mean"},
         # One bit per value would be spent mostly on the noise.
         "compression": None,

@@ -40,6 +40,8 @@ class DifferentialPrivacy(SpecModel):
         statistics_noise_multiplier: The noise of a statistics job.
         max_statistics: The statistics jobs that a hospital takes part in.
         max_validations: The validation jobs that a hospital takes part in.
+        hospital_size: The patients that the task expects at a typical hospital: the draft's, rounded up. It
+            decides which metrics a validation shows. Without it, a validation shows all.
         label_noise_multiplier: The noise of the counts behind a hospital's label offsets, which it draws once
             per task. Required if the task states a mix of labels.
         calibrated: Keep a classifier's probabilities right. Without a base model or with a frozen
@@ -61,6 +63,7 @@ class DifferentialPrivacy(SpecModel):
     statistics_noise_multiplier: NoiseMultiplier
     max_statistics: Annotated[int, Field(ge=0, le=100)]
     max_validations: Annotated[int, Field(ge=0, le=100)] = Field(0, exclude_if=not_)
+    hospital_size: Annotated[int, Field(ge=1, le=10**9)] | None = Field(None, exclude_if=not_)
     label_noise_multiplier: NoiseMultiplier | None = Field(None, exclude_if=not_)
     calibrated: bool = Field(False, exclude_if=not_)
 

@@ -1,8 +1,11 @@
 """A metric's value with its confidence interval."""
 
 import math
+from operator import not_
 from statistics import NormalDist
 from typing import Self
+
+from pydantic import Field
 
 from contracts.api.base import ResponseModel
 
@@ -26,11 +29,21 @@ def wilson(successes: float, trials: float) -> tuple[float, float]:
 
 
 class Estimate(ResponseModel):
-    """A value with its 95% confidence interval, which covers sampling and any privacy noise."""
+    """A value with its 95% confidence interval, which covers sampling and any privacy noise.
+
+    If it `is_undetermined`, noise hides the metric: the interval is its whole range, and `value` is merely
+    the middle of that.
+    """
 
     value: float
     low: float
     high: float
+    is_undetermined: bool = Field(False, exclude_if=not_)
+
+    @classmethod
+    def from_range(cls, low: float, high: float) -> Self:
+        """Return an undetermined estimate, given all values that the metric can have."""
+        return cls(value=(low + high) / 2, low=low, high=high, is_undetermined=True)
 
     @classmethod
     def from_normal(cls, value: float, error: float) -> Self:
@@ -78,4 +91,5 @@ class Estimate(ResponseModel):
         return cls(value=value, low=min(value, middle - half_width), high=max(value, middle + half_width))
 
     def __format__(self, spec: str) -> str:
-        return f"{self.value:{spec}} [{self.low:{spec}}, {self.high:{spec}}]"
+        value = "?" if self.is_undetermined else format(self.value, spec)
+        return f"{value} [{self.low:{spec}}, {self.high:{spec}}]"

@@ -118,19 +118,30 @@ def estimate_precision(spec: TaskSpec, test_patients: float, hospitals: int) -> 
     )
 
 
-def find_imprecise_metrics(data: Data | None, cohort: CohortStatistics, hospitals: int) -> set[str]:
-    """Return the noisy metrics that are expected to exceed `MAX_WIDTH`.
+def plan_test_patients(spec: TaskSpec | None, hospitals: int, external_hospitals: int = 0) -> float:
+    """Return the test patients that a private task expects at some hospitals; infinity if it does not say.
 
-    This reads only the number of patients and the variances of the noise. Without `data`, it assumes the
-    default share of events.
+    No task states the size of the `external_hospitals` among them, which only validate and may join later.
     """
+    if not (spec and spec.privacy and spec.privacy.hospital_size) or external_hospitals:
+        return math.inf
+    return hospitals * spec.privacy.hospital_size * spec.data.test_share
+
+
+def find_imprecise_metrics(data: Data, cohort: CohortStatistics, patients: float, hospitals: int) -> set[str]:
+    """Return the noisy metrics that are expected to exceed `MAX_WIDTH`, given `plan_test_patients`.
+
+    Of the cohort, this reads only the metrics' names and the variances of the noise, which no draw changes.
+    """
+    if math.isinf(patients):
+        return set()
     widths = {
-        name: _estimate_width(data, name, cohort.patients, hospitals, each.denominator_variance)
+        name: _estimate_width(data, name, patients, hospitals, each.denominator_variance)
         for name, each in cohort.metrics.items()
         if each.denominator_variance
     }
     if noise := cohort.noise_variance * len(cohort.risks):
-        widths |= {name: _estimate_risk_width(data, name, cohort.patients, noise) for name in _RISK_METRICS}
+        widths |= {name: _estimate_risk_width(data, name, patients, noise) for name in _RISK_METRICS}
     return {name for name, width in widths.items() if width > MAX_WIDTH}
 
 
@@ -189,7 +200,7 @@ def _list_remedies(spec: TaskSpec, test_patients: float, hospitals: int, patient
     yield f"a hospital with {size:,} patients that only validates" if size else "a larger ε"
 
 
-def _estimate_width(data: Data | None, metric: str, patients: float, hospitals: int, noise: float) -> float:
+def _estimate_width(data: Data, metric: str, patients: float, hospitals: int, noise: float) -> float:
     """Apply the delta method, given the noise's variance on the events, or on the metric's denominator."""
     if metric == "auroc":
         return _estimate_risk_width(data, metric, patients, noise)
@@ -199,29 +210,29 @@ def _estimate_width(data: Data | None, metric: str, patients: float, hospitals: 
     if metric == "c_index":
         # An event is compared with those still at risk: half of all if follow-up ends evenly, or else more.
         size *= min(1, max(0.5, share / _sum_hazards(data)))
-    if data and data.tags.learns_free_text and metric != "loss_nats":
+    if data.tags.learns_free_text and metric != "loss_nats":
         size = min(size, MAX_GENERATED * max(1, hospitals))
     score = _SCORES.get(metric, _Score())
     return 2 * Z_95 * math.sqrt(score.variance / size + noise * (score.limit**2 + score.mean**2) / size**2)
 
 
-def _estimate_risk_width(data: Data | None, metric: str, patients: float, noise: float) -> float:
+def _estimate_risk_width(data: Data, metric: str, patients: float, noise: float) -> float:
     share, size, terms = _estimate_event_share(data), max(patients, 1e-9), _RISK_METRICS[metric]
     events, others = share * size, max(1 - share, 1e-9) * size
     sampling = terms.event_variance / events + terms.non_event_variance / others
     return 2 * Z_95 * math.sqrt(sampling + terms.bin_influence * noise * (events**-2 + others**-2))
 
 
-def _estimate_event_share(data: Data | None) -> float:
-    if data and data.tags.has_censoring:
+def _estimate_event_share(data: Data) -> float:
+    if data.tags.has_censoring:
         share = getattr(data, "options", {}).get("event_share")
         return share if isinstance(share, int | float) and 1e-9 <= share <= 1 else _DEFAULT_EVENT_SHARE
     # Equal weights say how to train, and not how common a label is.
-    shares = get_label_shares(data) if data and data.stratum_weights != "equal" else None
+    shares = get_label_shares(data) if data.stratum_weights != "equal" else None
     return min(shares) if shares else _DEFAULT_EVENT_SHARE
 
 
-def _sum_hazards(data: Data | None) -> float:
+def _sum_hazards(data: Data) -> float:
     """Return a survival task's cumulative hazard at its last time; infinity if its options are invalid."""
     options = getattr(data, "options", {})
     try:

@@ -11,11 +11,13 @@ from contracts.api.base import ResponseModel
 from contracts.api.statistics import DatasetStatistics, Exclusion
 from contracts.digests import Digest
 from contracts.sanitize import sanitize_line
-from contracts.task.data import EXTRACTION_METRICS, Data
+from contracts.task import TaskSpec
+from contracts.task.data import EXTRACTION_METRICS
 from contracts.validation.estimates import Z_95, Estimate
-from contracts.validation.precision import find_imprecise_metrics
+from contracts.validation.precision import find_imprecise_metrics, plan_test_patients
 from contracts.validation.risks import RiskCurves, RiskTable
 from contracts.validation.statistics import (
+    MAX_LOG_ODDS,
     Absence,
     CohortStatistics,
     MetricSums,
@@ -30,6 +32,15 @@ _LIMITS = {"c_index": 1, "accuracy": 1, "truncated": 1, "chrf": 100} | dict.from
 _RANKS = {"c_index": -3, "accuracy": -3, "f1": -3, "mse": -2, "valid_json": -2, "chrf": -1, "loss_nats": 1}
 """Sorts the metrics by importance. Others have the rank 0."""
 _MAX_PRINTED_METRICS = 5
+_MAX_RATIO = 100
+"""Stands for infinity, which JSON lacks, in the range of a ratio or a slope."""
+_RISK_RANGES = {
+    **dict.fromkeys(("auroc", "auprc", "brier"), (0, 1)),
+    "oe_ratio": (0, _MAX_RATIO),
+    "calibration_slope": (-_MAX_RATIO, _MAX_RATIO),
+    **dict.fromkeys(("prevalence", "mean_risk", "accuracy"), (0, 1)),
+    "loss_nats": (0, MAX_LOG_ODDS),
+}
 
 
 class CohortResult(ResponseModel):
@@ -55,14 +66,21 @@ class CohortResult(ResponseModel):
         """
         patients, records = max(0, cohort.patients), max(0, cohort.records)
         table = RiskTable.from_statistics(cohort)
-        if "auroc" in withheld or not table.has_both_outcomes:
+        if "auroc" in withheld or not cohort.risks:
             return cls(patients=patients, records=records, metrics=dict(_divide_sums(cohort, withheld)))
-        metrics = table.compute_metrics()
-        metrics |= {"accuracy": table.compute_accuracy(), "loss_nats": table.compute_loss()}
+        # Leaving out what the noise hides would select the lucky draws.
+        ranges = _RISK_RANGES if cohort.noise_variance else {}
+        metrics = {name: Estimate.from_range(*each) for name, each in ranges.items()}
+        if table.has_both_outcomes:
+            metrics |= table.compute_metrics()
+            metrics |= {"accuracy": table.compute_accuracy(), "loss_nats": table.compute_loss()}
+        metrics = {name: each for name, each in metrics.items() if name not in withheld}
+        if not table.has_both_outcomes:
+            return cls(patients=patients, records=records, metrics=metrics)
         return cls(
             patients=patients,
             records=records,
-            metrics={name: each for name, each in metrics.items() if name not in withheld},
+            metrics=metrics,
             events=round(table.events),
             baselines=table.compute_baselines(),
             curves=table.compute_curves(is_coarse=is_part),
@@ -125,20 +143,22 @@ class Validation(ResponseModel):
         return fields
 
     @classmethod
-    def combine(cls, reports: Mapping[str, NetworkValidation], data: Data | None = None) -> Self:
+    def combine(cls, reports: Mapping[str, NetworkValidation], spec: TaskSpec | None = None) -> Self:
         """Add up the networks' reports, given by name. Raises `ValueError` unless all are about one model.
 
-        `data` is that section of the task's spec, if it is known. It tells how many events to expect.
+        The sizes that `spec` states decide which noisy metrics a result has. Without it, it has all.
         """
         ((task_digest, model_digest),) = {(each.task_digest, each.model_digest) for each in reports.values()}
         total = ValidationStatistics.total(parts := [each.statistics for each in reports.values()])
         cohorts = [each.cohort for each in reports.values() if each.cohort is not None]
 
-        def compute(cohort: CohortStatistics, sites: int, *, is_part: bool = True) -> CohortResult:
-            return CohortResult.compute(cohort, is_part, find_imprecise_metrics(data, cohort, sites))
+        def compute(cohort: CohortStatistics, sites: int, external: int, share: float = 1) -> CohortResult:
+            patients = share * plan_test_patients(spec, sites, external)
+            withheld = find_imprecise_metrics(spec.data, cohort, patients, sites) if spec else ()
+            return CohortResult.compute(cohort, cohort is not total.test, withheld)
 
-        def compute_all(groups: Mapping[str, CohortStatistics], sites: int) -> dict[str, CohortResult]:
-            return {name: compute(each, sites) for name, each in groups.items()}
+        def compute_test(statistics: ValidationStatistics) -> CohortResult:
+            return compute(statistics.test, statistics.sites, statistics.external_sites)
 
         roles = {
             "internal": [each for each in parts if not each.external_sites],
@@ -154,20 +174,27 @@ class Validation(ResponseModel):
             external_sites=total.external_sites,
             absent_sites=sum((Counter(each.absent_sites) for each in reports.values()), Counter()),
             has_noise=total.test.has_noise,
-            overall=compute(total.test, total.sites, is_part=False),
-            roles={name: compute(each.test, each.sites) for name, each in totals.items()},
+            overall=compute_test(total),
+            roles={name: compute_test(each) for name, each in totals.items()},
             networks={
                 name: NetworkResult(
                     sites=each.statistics.sites,
                     external_sites=each.statistics.external_sites,
                     absent_sites=each.absent_sites,
-                    result=compute(each.statistics.test, each.statistics.sites),
-                    hospitals=compute_all(each.hospitals, 1),
+                    result=compute_test(each.statistics),
+                    hospitals={
+                        site: compute(own, 1, each.statistics.external_sites)
+                        for site, own in each.hospitals.items()
+                    },
                 )
                 for name, each in reports.items()
             },
             subgroups={
-                column: compute_all(groups, total.sites) for column, groups in total.subgroups.items()
+                column: {
+                    name: compute(each, total.sites, total.external_sites, 1 / len(groups))
+                    for name, each in groups.items()
+                }
+                for column, groups in total.subgroups.items()
             },
             cohort=CohortCounts.from_source(DatasetStatistics.total(cohorts)) if cohorts else None,
         )
@@ -205,8 +232,11 @@ class Validation(ResponseModel):
                 yield f"not included: {count} hospital(s) of {sanitize_line(name)} ({reason})"
         if self.has_noise:
             yield "~: with privacy noise, which the intervals include"
+        if any(each.is_undetermined for _, row in self._list_cohorts() for each in row.metrics.values()):
+            yield "?: the noise hides the value"
         if not self.overall.metrics:
-            yield "too few test patients or events for any metric: add hospitals that only validate"
+            cause = ", by the task's hospital_size" if self.has_noise else ""
+            yield f"too few test patients or events for any metric{cause}: add hospitals that only validate"
         elif any(metrics - each.metrics.keys() for _, each in self._list_cohorts()):
             yield "-: too few patients or events for a value of its own; they count in the overall ones"
 
@@ -223,10 +253,15 @@ def _divide_sums(cohort: CohortStatistics, withheld: Collection[str]) -> Iterato
 
 
 def _divide(name: str, sums: MetricSums, design_effect: float) -> Estimate | None:
-    """Return a ratio with Fieller's interval; None if the sums leave it without a possible value."""
+    """Return a ratio with Fieller's interval; None if exact sums leave it without a possible value."""
     size, limit = sums.denominator, _LIMITS.get(name.rpartition(".")[2], math.inf)
+    power = 0.5 if name == "mse" else 1
     if size < 1 + Z_95 * math.sqrt(sums.denominator_variance) or (sums.numerator < 0 and limit == math.inf):
-        return None
+        if not sums.denominator_variance:
+            return None
+        # A score's noise is in proportion to the limit at which sites clip it.
+        clipped = min(limit, math.sqrt(sums.numerator_variance / sums.denominator_variance))
+        return Estimate.from_range(0, _MAX_RATIO if name == "oe_ratio" else clipped**power)
     constant, linear, quadratic = sums.numerator_variance, 0.0, sums.denominator_variance
     # The variance of a count follows from the ratio under test, as in Wilson's interval, so it is never 0.
     if limit == 1:
@@ -238,5 +273,5 @@ def _divide(name: str, sums: MetricSums, design_effect: float) -> Estimate | Non
     found = Estimate.from_quotient(
         min(max(0, sums.numerator), limit * size), size, (constant, linear, quadratic)
     )
-    power = 0.5 if name == "mse" else 1
-    return Estimate(**{key: min(limit, max(0, each)) ** power for key, each in found})
+    value, low, high = (min(limit, max(0, each)) ** power for each in (found.value, found.low, found.high))
+    return Estimate(value=value, low=low, high=high)

@@ -1,5 +1,6 @@
 """A task and the hospitals that take part in it. `in_process` and `deployed` play its rounds."""
 
+import math
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
@@ -11,7 +12,13 @@ from contracts.api.rounds import VoterMetric
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Standing
 from contracts.task.parent import Parent, read_parent
-from contracts.validation.precision import PLANNED_WIDTH, describe_precision, estimate_precision
+from contracts.validation.precision import (
+    MAX_WIDTH,
+    PLANNED_WIDTH,
+    describe_precision,
+    estimate_precision,
+    plan_test_patients,
+)
 from deploy.consortium.layout import RunLayout
 from deploy.consortium.partition import DataFolders
 from deploy.consortium.relaxed_rules import list_relaxed_policy, list_relaxed_terms
@@ -202,7 +209,19 @@ class Consortium:
         hospitals = sum(map(len, self.data_folders.values()))
         level = "" if estimate_precision(spec, tested, hospitals).is_within(PLANNED_WIDTH) else "warning: "
         movable = 0 if is_continued else patients
-        return f"{level}the validation will have {describe_precision(spec, tested, hospitals, movable)}"
+        text = f"{level}the validation will have {describe_precision(spec, tested, hospitals, movable)}"
+        trainers = sum(map(len, self.training_folders.values()))
+        planned = plan_test_patients(spec, hospitals, hospitals - trainers)
+        if math.isinf(planned):
+            return text
+        stated, found = (estimate_precision(spec, each, hospitals) for each in (planned, tested))
+        if stated.is_within(MAX_WIDTH) == found.is_within(MAX_WIDTH):
+            return text
+        return (
+            f"{text}\nwarning: by the task's hospital_size, the result will "
+            f"{'show' if stated.is_within(MAX_WIDTH) else 'withhold'} that metric all the same; "
+            f"for these hospitals, set hospital_size = {patients // trainers}"
+        )
 
     def list_relaxed_rules(self) -> list[str]:
         """Describe where the terms or any hospital's policy file are weaker than the defaults."""
@@ -219,9 +238,9 @@ class Consortium:
             reasons, policies = dict[str, str](), self.read_policies(network)
             for site, folder in folders.items():
                 needed = max(policies[site].min_records, policies[site].min_group_records)
-                if self.count_training_records(network, site) < needed or not count_lines(
-                    folder / HELDOUT_FILE
-                ):
+                files = (folder / TRAINING_FILE, folder / HELDOUT_FILE)
+                has_empty_part = any(file.exists() and not file.stat().st_size for file in files)
+                if has_empty_part or self.count_training_records(network, site) < needed:
                     reasons[site] = "it has too few records to train on and hold out"
             if reason := self._explain_no_vote(network, folders.keys() - reasons.keys()):
                 reasons = dict.fromkeys(folders, reason) | reasons

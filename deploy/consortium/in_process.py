@@ -126,7 +126,7 @@ class InProcessConsortium:
             (file := Path(folder, "model")).write_bytes(model.data)
             results = self._run_each(partial(self._validate, model.digest, file), list(self._all_backends))
         reports = {name: each for name, each in results.items() if each is not None}
-        return Validation.combine(reports, self._spec.data) if reports else None
+        return Validation.combine(reports, self._spec) if reports else None
 
     def close(self) -> None:
         """Free the model, and end the workers."""

@@ -348,7 +348,7 @@ class NodeInstallation:
         except InnerJobError as error:
             raise MachineStateError(error.detail, "not_validated") from error
         spec = download_spec(self.config, task, sign_in())
-        return Validation.combine({Network.read(self.config.file).name: report}, spec.data)
+        return Validation.combine({Network.read(self.config.file).name: report}, spec)
 
     def _find_outage(self, found: TaskList, default_unix_s: int = 0) -> Wait | None:
         """Return the wait for this node if it has stopped updating its list of tasks."""

@@ -15,7 +15,7 @@ from collegium.common.web.errors import NotAllowedError, NotFoundError, Unproces
 from collegium.common.web.rate_limiter import RateLimiter
 from contracts.api.models import MetricResponse, ValidationSummaryResponse
 from contracts.digests import sha256_digest
-from contracts.task.data import Data
+from contracts.task import TaskSpec
 from contracts.validation.results import Validation
 from contracts.validation.statistics import NetworkValidation
 from orchestrator.artifacts.checks import load_spec
@@ -63,9 +63,9 @@ class ValidationService:
             round_number = _require_round(unit, task, report.model_digest)
             self._limiter.require(node)
             unit.merge(ValidationReport(task, report.model_digest, node, sha256_digest(text.encode()), text))
-        self._combine(task, round_number, report.model_digest, load_spec(self.artifacts, expected).data)
+        self._combine(task, round_number, report.model_digest, load_spec(self.artifacts, expected))
 
-    def _combine(self, task: int, round_number: int, model: str, data: Data) -> None:
+    def _combine(self, task: int, round_number: int, model: str, spec: TaskSpec) -> None:
         """Compute the result without holding the database's write lock."""
         query = select(ValidationReport).filter_by(task=task, model_digest=model)
         with self.database.read() as unit:
@@ -75,7 +75,7 @@ class ValidationService:
         if stored is not None and stored.report_digests == digests:
             return
         record = ValidationRecord(
-            task, model, digests, *combine_reports({each.node: each.report for each in rows}, data)
+            task, model, digests, *combine_reports({each.node: each.report for each in rows}, spec)
         )
         with self.database.write() as unit:
             current = query.with_only_columns(ValidationReport.node, ValidationReport.report_digest)
@@ -114,17 +114,19 @@ def load_validation(unit: UnitOfWork, task: int, model: str) -> Validation:
     return result.model_copy(update={"networks": dict(sorted(networks.items()))})
 
 
-def combine_reports(reports: Mapping[str, str], data: Data | None) -> tuple[dict[str, Any], str]:
+def combine_reports(reports: Mapping[str, str], spec: TaskSpec | None) -> tuple[dict[str, Any], str]:
     """Return the `summary` and the `result` of a `ValidationRecord`, given the stored reports by node."""
     result = Validation.combine(
-        {node: NetworkValidation.model_validate_json(each) for node, each in reports.items()}, data
+        {node: NetworkValidation.model_validate_json(each) for node, each in reports.items()}, spec
     )
     return _summarize(result).model_dump(), result.model_dump_json()
 
 
 def _summarize(result: Validation) -> ValidationSummaryResponse:
     metrics = (
-        MetricResponse.from_source(each, name=name, has_noise=result.has_noise)
+        None
+        if each.is_undetermined
+        else MetricResponse.from_source(each, name=name, has_noise=result.has_noise)
         for name, each in result.overall.metrics.items()
     )
     return ValidationSummaryResponse(

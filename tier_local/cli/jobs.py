@@ -74,7 +74,7 @@ def validate_adapter(spec: Path, network: Path, adapter: Path, out: Path, timeou
     hospitals, task = Network.read(network), read_spec(spec)
     with _clean_up_on_signals(), _show_progress(out):
         report = commands.validate_adapter(hospitals, task, adapter, out.resolve(), timeout_s)
-    validation = Validation.combine({hospitals.name: report}, task.data)
+    validation = Validation.combine({hospitals.name: report}, task)
     atomic_write(out / VALIDATION_FILE, validation.model_dump_json(indent=2).encode())
     return validation
 

@@ -650,6 +650,7 @@ by-subgroup = Nach Subgruppe
 subgroup = Subgruppe
 overall = Gesamt
 too-few = zu wenige Fälle
+hidden-by-noise = vom Rauschen verdeckt
 forest-hint = Balken sind 95-%-Konfidenzintervalle. Zeilen mit zu wenigen Fällen zählen dennoch zum Gesamtwert, den die gestrichelte Linie markiert.
 forest-ratio-hint = Bei beobachtet ÷ erwartet markiert sie 1; darüber unterschätzt das Modell das Risiko.
 forest-omitted = Weitere Zeilen in <code>validation.json</code>: { $n }.

@@ -650,6 +650,7 @@ by-subgroup = By subgroup
 subgroup = Subgroup
 overall = Overall
 too-few = too few cases
+hidden-by-noise = hidden by noise
 forest-hint = Bars are 95 % confidence intervals. Rows with too few cases still count in the overall value, which the dashed line marks.
 forest-ratio-hint = For observed ÷ expected it marks 1; above that, the model underestimates the risk.
 forest-omitted = Further rows in <code>validation.json</code>: { $n }.

@@ -285,6 +285,20 @@ def test_a_model_cards_noisy_figures_are_marked(scenario: Scenario, hub: Hub) ->
     assert figures == ["≈"] * 3
 
 
+def test_a_metric_that_the_noise_hides_has_no_value(scenario: Scenario, hub: Hub) -> None:
+    scenario.set_up_task(rounds=1)
+    scenario.play_round()
+    model = digest("aggregate 1")
+    each = draw_risks(1000, 0).model_copy(update={"noise_variance": 1e6})
+    hub.services[ValidationService].record(TASK, AARE, build_report(SPEC.digest, model, each=each))
+    text = visible_text(hub.browser().get(f"/models/{model}").text)
+    assert message("hidden-by-noise") in text
+    assert "0.500" not in text
+    report = hub.browser().get(f"/tasks/{TASK}/study-report?model={model}")
+    assert report.status_code == 200
+    assert "≈0.500" not in report.text
+
+
 @pytest.mark.parametrize("privacy", [None, PRIVACY.model_dump() | {"label_noise_multiplier": 2.0}])
 def test_a_templates_noisy_counts_are_marked(scenario: Scenario, hub: Hub, privacy: Any) -> None:
     scenario.set_up_task()

@@ -8,6 +8,7 @@ from typer.testing import CliRunner
 
 from collegium.cli.main import app
 from collegium.common.hub_errors import HubRejectedError
+from contracts.task import TaskSpec
 from contracts.validation.results import VALIDATION_FILE, Validation
 from contracts.validation.statistics import MAX_RISK_BINS, CohortStatistics, NetworkValidation, RiskBin
 from orchestrator.models.validation import REPORT_BURST
@@ -95,10 +96,10 @@ def test_a_large_report_that_arrives_during_another_is_not_lost(
     large, client = draw(rig).model_copy(update={"hospitals": hospitals}), rig.make_node_client(OTHER)
     combine = Validation.combine
 
-    def combine_slowly(reports: dict[str, NetworkValidation], data: object) -> Validation:
+    def combine_slowly(reports: dict[str, NetworkValidation], spec: TaskSpec) -> Validation:
         if len(reports) == 1:
             client.report_validation(OTHER, 1, large)
-        return combine(reports, data)
+        return combine(reports, spec)
 
     monkeypatch.setattr(Validation, "combine", combine_slowly)
     rig.make_node_client(OWN).report_validation(OWN, 1, draw(rig))

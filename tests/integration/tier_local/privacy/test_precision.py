@@ -67,6 +67,30 @@ def test_a_draft_that_cannot_report_warns_and_keeps_its_patients_for_training() 
     assert "AUROC" in warning
 
 
+def test_a_spec_states_only_a_rounded_size() -> None:
+    task, _ = draft(500)
+    assert (task.settings["hospital_size"], task.spec.privacy.hospital_size) == (125, 130)
+    assert task.update(hospital_size=4321).spec.privacy.hospital_size == 4400
+
+
+@pytest.mark.usefixtures("no_memory_limit")
+def test_a_simulation_warns_of_a_wrong_size_and_reports_no_noise_as_a_value(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    run = collegium.simulate(draft(2000)[0], make_study(320), out=tmp_path / "run")
+    assert "hospital_size = 80" in capsys.readouterr().err
+    auroc = run.validation.overall.metrics["auroc"]
+    html = run.report(tmp_path / "report.html").read_text()
+    assert (f"AUROC: ≈{auroc.value:.3f}" in html) != auroc.is_undetermined
+
+
+@pytest.mark.usefixtures("no_memory_limit")
+def test_a_hospital_with_one_patient_only_validates(tmp_path: Path) -> None:
+    first, *others = make_study(321)
+    run = collegium.simulate(draft(320)[0], [first | {"hospital": "e"}, *others], out=tmp_path / "run")
+    assert (run.validation.sites, run.validation.external_sites) == (5, 1)
+
+
 def test_a_review_shows_the_precision_and_notices_a_smaller_test_part(tmp_path: Path) -> None:
     task = DraftedTask(tmp_path / "task", TABLE, make_table(400))
     larger = task.spec.model_copy(update={"data": task.spec.data.model_copy(update={"test_share": 0.3})})

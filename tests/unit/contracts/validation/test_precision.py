@@ -74,16 +74,31 @@ def random(monkeypatch):
     return random
 
 
-def validate(kind, draw, patients, random):
+def draw_sites(draw, patients, random):
+    drawn = ([draw(random) for _ in range(patients // SITES)] for _ in range(SITES))
+    return [
+        [ScoredRecord(b"%d" % at, event, {}, scores) for at, (event, scores) in enumerate(each)]
+        for each in drawn
+    ]
+
+
+def combine(kind, sites, stated_patients, external=()):
+    """Validate at one named hospital per network, for a task that expects this many test patients."""
     reports = {}
-    for site in range(SITES):
-        drawn = (draw(random) for _ in range(patients // SITES))
-        test = [ScoredRecord(b"%d" % at, event, {}, scores) for at, (event, scores) in enumerate(drawn)]
+    for at, test in enumerate(sites):
         statistics = summarize_privately(kind, test, NOISE)
-        reports[str(site)] = NetworkValidation(
-            task_digest=ZERO_DIGEST, model_digest=ZERO_DIGEST, statistics=statistics
+        reports[str(at)] = NetworkValidation(
+            task_digest=ZERO_DIGEST,
+            model_digest=ZERO_DIGEST,
+            statistics=statistics.model_copy(update={"external_sites": int(at in external)}),
+            hospitals={"general": statistics.test},
         )
-    return Validation.combine(reports, kind.data)
+    privacy = SimpleNamespace(hospital_size=stated_patients / SITES / kind.data.test_share)
+    return Validation.combine(reports, SimpleNamespace(data=kind.data, privacy=privacy))
+
+
+def validate(kind, draw, patients, random):
+    return combine(kind, draw_sites(draw, patients, random), patients)
 
 
 @pytest.mark.parametrize("name", STUDIES)
@@ -102,7 +117,7 @@ def test_a_result_has_the_limit_that_the_estimate_plans_with(name, random):
     noise = CohortStatistics.total([summarize_privately(kind, [], NOISE).test] * SITES)
     for patients in range(100, 1000, 5):
         expected = estimate_precision(SimpleNamespace(data=kind.data, privacy=NOISE), patients, SITES)
-        withheld = find_imprecise_metrics(kind.data, noise.model_copy(update={"patients": patients}), SITES)
+        withheld = find_imprecise_metrics(kind.data, noise, patients, SITES)
         assert expected.is_within(MAX_WIDTH) == (expected.metric not in withheld)
 
 
@@ -115,6 +130,49 @@ def test_no_luck_of_the_noise_shows_a_metric_of_a_small_study(name, random):
         result = validate(kind, draw, 120, random)
         assert not result.overall.metrics
     assert f"~{result.overall.patients}" in str(result)
+
+
+@pytest.mark.parametrize("name", STUDIES)
+@pytest.mark.parametrize("real_share", [1, 0.05])
+def test_a_study_shows_the_same_metrics_whatever_the_noise(name, real_share, random):
+    kind, draw, _ = STUDIES[name]
+    spec = SimpleNamespace(data=kind.data, privacy=NOISE)
+    # At the limit, where a noisy count would decide.
+    stated = next(n for n in range(100, 2000, 4) if estimate_precision(spec, n, SITES).is_within(MAX_WIDTH))
+    sites, shown = draw_sites(draw, round(real_share * stated), random), set()
+    for _ in range(40):
+        result = combine(kind, sites, stated)
+        shown.add(tuple(tuple(each.metrics) for _, each in result._list_cohorts()))
+    ((overall, *_),) = shown
+    assert overall
+
+
+@pytest.mark.parametrize("name", STUDIES)
+@pytest.mark.parametrize("patients", [20, 80, 200])
+def test_the_intervals_show_that_a_study_is_smaller_than_stated(name, patients, random):
+    kind, draw, _ = STUDIES[name]
+    truth = validate(kind, draw, 20_000, random).overall.metrics
+    results = [combine(kind, draw_sites(draw, patients, random), 20_000).overall.metrics for _ in range(100)]
+    for metric, true in truth.items():
+        assert np.mean([each[metric].low <= true.value <= each[metric].high for each in results]) >= 0.88, (
+            metric
+        )
+
+
+def test_a_metric_that_the_noise_hides_is_printed_without_a_value(random):
+    kind, draw, patients = STUDIES["risk"]
+    result = combine(kind, draw_sites(draw, 0, random), patients)
+    assert Validation.model_validate_json(result.model_dump_json()).overall.metrics["auroc"].is_undetermined
+    assert "? [0.000, 1.000]" in str(result)
+    assert "0.500" not in str(result)
+
+
+def test_a_hospital_that_only_validates_gives_a_small_study_its_result(random):
+    kind, draw, _ = STUDIES["risk"]
+    sites = [*draw_sites(draw, 40, random), draw_sites(draw, 8000, random)[0]]
+    result = combine(kind, sites, 40, external=[SITES])
+    assert not result.roles["internal"].metrics
+    assert result.overall.metrics["auroc"].low > 0.6
 
 
 @pytest.mark.parametrize(
@@ -161,7 +219,8 @@ def test_the_interval_of_a_noisy_ratio_covers_the_truth(random):
 
 def test_a_count_that_noise_made_negative_gives_no_ratio():
     sums = MetricSums(numerator=-1, denominator=60, squares=0, numerator_variance=45, denominator_variance=45)
-    assert not CohortResult.compute(CohortStatistics(metrics={"oe_ratio": sums})).metrics
+    (ratio,) = CohortResult.compute(CohortStatistics(metrics={"oe_ratio": sums})).metrics.values()
+    assert ratio.is_undetermined
 
 
 @pytest.mark.parametrize("correct", [0, 7, 20])
@@ -196,9 +255,7 @@ def test_invalid_options_of_an_offered_task_still_give_an_estimate(options):
 def test_a_report_that_names_an_auroc_does_not_break_a_task_where_everybody_has_the_event():
     data = build_kind("survival", SURVIVAL | {"event_share": 1}, event="died").data
     sums = MetricSums(numerator=1, denominator=1, squares=1, denominator_variance=1)
-    assert find_imprecise_metrics(data, CohortStatistics(patients=50, metrics={"auroc": sums}), 1) == {
-        "auroc"
-    }
+    assert find_imprecise_metrics(data, CohortStatistics(metrics={"auroc": sums}), 50, 1) == {"auroc"}
 
 
 @pytest.mark.parametrize(("patients", "has_width"), [(0, False), (9, False), (900, True)])
