@@ -23,7 +23,7 @@ from pathlib import Path, PurePosixPath
 from typing import IO, TYPE_CHECKING, Any, Literal, cast
 
 from tier_local.common.errors import InvalidInputError
-from tier_local.learning.data.cells import NULL_CELLS
+from tier_local.learning.data.cells import NULL_CELLS, load_json
 from tier_local.learning.data.fhir import decode_attachments
 from tier_local.learning.data.image_files import METADATA_FILES, ImageFile, has_images, list_files
 from tier_local.learning.data.records import InvalidRecordError
@@ -405,6 +405,15 @@ def parse_object(value: object) -> Mapping[str, Any] | InvalidRecordError:
     return dict(decode_attachments(value))
 
 
+def _parse_json(text: str) -> Mapping[str, Any] | InvalidRecordError:
+    try:
+        return parse_object(load_json("the record", text))
+    except InvalidRecordError as error:
+        return error
+    except (ValueError, RecursionError):
+        return InvalidRecordError("the record", "not JSON")
+
+
 def _json_lines(text: IO[str]) -> Iterator[Row]:
     number = 0
     while line := text.readline(_MAX_CHARACTERS):
@@ -414,10 +423,7 @@ def _json_lines(text: IO[str]) -> Iterator[Row]:
                 pass
             yield Row(number, InvalidRecordError("the record", f"more than {_MAX_CHARACTERS} characters"))
         elif line.strip():
-            try:
-                yield Row(number, parse_object(json.loads(line)))
-            except (ValueError, RecursionError):
-                yield Row(number, InvalidRecordError("the record", "not JSON"))
+            yield Row(number, _parse_json(line))
 
 
 def _json_array(path: Path, text: IO[str]) -> Iterator[Row]:
@@ -432,7 +438,7 @@ def _json_array(path: Path, text: IO[str]) -> Iterator[Row]:
                 )
             return
         try:
-            value, position = decoder.raw_decode(buffer, position)
+            _, end = decoder.raw_decode(buffer, position)
         except (ValueError, RecursionError):
             more = text.read(_CHUNK_BYTES)
             if not more or len(buffer) - position > _MAX_CHARACTERS:
@@ -442,8 +448,8 @@ def _json_array(path: Path, text: IO[str]) -> Iterator[Row]:
                 ) from None
             buffer, position = buffer[position:] + more, 0
             continue
-        yield Row(number, parse_object(value))
-        number += 1
+        yield Row(number, _parse_json(buffer[position:end]))
+        position, number = end, number + 1
 
 
 def _detect_separator(head: str) -> str:

@@ -21,7 +21,7 @@ import rfc8785
 from contracts.task.data import EXTRACTION_METRICS
 from contracts.validation.statistics import JSON_FIELD_PATTERN, MAX_JSON_FIELDS
 from tier_local.common.errors import InvalidInputError
-from tier_local.learning.data.cells import parse_cell
+from tier_local.learning.data.cells import load_json, parse_cell
 from tier_local.learning.data.disclosure import MIN_PATIENTS, Tally
 from tier_local.learning.data.records import InvalidRecordError
 from tier_local.learning.data.row_files import Struct
@@ -229,16 +229,10 @@ def _get_member(schema: Any, token: str) -> Any:
     return schema.get(token.replace("~1", "/").replace("~0", "~")) if isinstance(schema, Mapping) else None
 
 
-def _build_object(members: list[tuple[str, Any]]) -> dict[str, Any]:
-    if len(value := dict(members)) < len(members):
-        raise InvalidRecordError("completion", "an object repeats a key")
-    return value
-
-
 def _parse_response(response: str) -> Any:
     """Parse a record's response like any cell, but raise `InvalidRecordError` for a repeated key."""
     try:
-        return json.loads(response, object_pairs_hook=_build_object)
+        return load_json("completion", response)
     except InvalidRecordError:
         raise
     except (ValueError, RecursionError):
@@ -250,7 +244,7 @@ def _read_output(content: str) -> str | None:
     # Some generation prompts open the reasoning, so that a completion only closes it.
     for response in (content, content.partition("</think>")[2]):
         with suppress(ValueError, RecursionError, InvalidRecordError):
-            return format_json(json.loads(response, object_pairs_hook=_build_object))
+            return format_json(load_json("completion", response))
     return None
 
 

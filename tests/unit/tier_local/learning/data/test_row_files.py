@@ -224,3 +224,11 @@ def test_unsupported_file_is_rejected(tmp_path: Path, data: bytes, reason: str) 
 def test_large_json_array_is_read_in_chunks(tmp_path: Path) -> None:
     rows = [{"text": "x" * 50_000, "number": number} for number in range(60)]
     assert read_fields(tmp_path, json.dumps(rows, indent=1).encode()) == rows
+
+
+@pytest.mark.parametrize("layout", ["{}\n{}\n", "[{}, {}]"])
+@pytest.mark.parametrize("row", ['{"dose": 1, "dose": 2}', '{"completion": [{"dose": 1, "dose": 2}]}'])
+def test_row_that_repeats_a_key_is_rejected(tmp_path: Path, layout: str, row: str) -> None:
+    rejected, following = read_fields(tmp_path, layout.format(row, '{"dose": 3}').encode())
+    assert isinstance(rejected, InvalidRecordError)
+    assert following == {"dose": 3}
