@@ -27,22 +27,6 @@ _MAX_MAGNITUDE = 1e18
 """The square of a larger number could overflow float32."""
 
 
-def load_json(field: str, text: str) -> Any:
-    """Parse JSON like `json.loads`, which would silently keep only the last value of a repeated key.
-
-    Raises:
-        InvalidRecordError: An object repeats a key. The error names `field`.
-        ValueError: The text is not JSON.
-    """
-
-    def build_object(members: list[tuple[str, Any]]) -> dict[str, Any]:
-        if len(value := dict(members)) < len(members):
-            raise InvalidRecordError(field, "an object repeats a key")
-        return value
-
-    return json.loads(text, object_pairs_hook=build_object)
-
-
 def parse_cell(value: Any) -> Any:
     """Parse a cell that holds JSON or a Python literal, as pandas writes lists to CSV."""
     if not isinstance(value, str):

@@ -363,6 +363,22 @@ def sample_evenly(items: Sequence[_Parsed], limit: int | None) -> Sequence[_Pars
     return [items[number * len(items) // limit] for number in range(limit)]
 
 
+def load_json(field: str, text: str | bytes) -> Any:
+    """Parse JSON like `json.loads`, which would silently keep only the last value of a repeated key.
+
+    Raises:
+        InvalidRecordError: An object repeats a key. The error names `field`.
+        ValueError: The text is not JSON.
+    """
+
+    def build_object(members: list[tuple[str, Any]]) -> dict[str, Any]:
+        if len(value := dict(members)) < len(members):
+            raise InvalidRecordError(field, "an object repeats a key")
+        return value
+
+    return json.loads(text, object_pairs_hook=build_object)
+
+
 def normalize_patient_id(identifier: str) -> str:
     """Return a patient's identifier without the parts that depend on how it was exported."""
     # Invisible format characters, such as a byte order mark, come with copied text and joined files.
@@ -460,6 +476,8 @@ def _parse_line(line_type: type[_Line], line: bytes) -> _Line:
         raise InvalidRecordError("/".join(fields) or "the line", reason) from None
     if len(line) - len(parsed.image or "") > MAX_RECORD_BYTES:
         raise too_long
+    # Pydantic, too, would keep only the last value of a repeated key.
+    load_json("the line", line)
     return parsed
 
 

@@ -23,10 +23,10 @@ from pathlib import Path, PurePosixPath
 from typing import IO, TYPE_CHECKING, Any, Literal, cast
 
 from tier_local.common.errors import InvalidInputError
-from tier_local.learning.data.cells import NULL_CELLS, load_json
+from tier_local.learning.data.cells import NULL_CELLS
 from tier_local.learning.data.fhir import decode_attachments
 from tier_local.learning.data.image_files import METADATA_FILES, ImageFile, has_images, list_files
-from tier_local.learning.data.records import InvalidRecordError
+from tier_local.learning.data.records import InvalidRecordError, load_json
 
 if TYPE_CHECKING:
     import pyarrow

@@ -21,9 +21,9 @@ import rfc8785
 from contracts.task.data import EXTRACTION_METRICS
 from contracts.validation.statistics import JSON_FIELD_PATTERN, MAX_JSON_FIELDS
 from tier_local.common.errors import InvalidInputError
-from tier_local.learning.data.cells import load_json, parse_cell
+from tier_local.learning.data.cells import parse_cell
 from tier_local.learning.data.disclosure import MIN_PATIENTS, Tally
-from tier_local.learning.data.records import InvalidRecordError
+from tier_local.learning.data.records import InvalidRecordError, load_json
 from tier_local.learning.data.row_files import Struct
 from tier_local.learning.kinds.fields import convert_to_json
 from tier_local.learning.kinds.language.chat_templates import join_reasoning, split_reasoning

@@ -70,6 +70,7 @@ ODD = [
     '{"messages": {"Smith": 1}}',
     '{"messages": ' + "[" * 5000,
     '{"messages": null, "stratum": NaN}',
+    '{"text": "Why?", "label": "a"}',
     '{"text": "Smith", "label": "a"}',
     '{"text": "Smith", "label": "Smith"}',
     '{"text": "Smith", "label": null}',
