@@ -14,7 +14,7 @@ from contracts.protocol.invite import Invite
 BYTECODE_DIGESTS = {
     3: "0x4e7817ca39600a31290131c42607a05850310d9af3a8b040c1e3a5f1b278a8d3",
     4: "0x94c020f3c40362a1f6bde5bcdcefce7359723e1ce539dee95a5cfd8efbd34a05",
-    5: "0x32bdb497f971722ab1219bd7cf43e3143e28251324f4179fed94840cb77625d0",
+    5: "0x21a8768cbdfaa08a697711b856d3f01ae614ea024897c113c86559c29e5b1445",
 }
 """By contract version. Never change a released entry: the verifier would call its deployments forgeries."""
 FIELDS = {

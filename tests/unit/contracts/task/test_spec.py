@@ -124,6 +124,7 @@ def test_defaults_are_frozen() -> None:
         "GeometricMedian.weights": "equal",
         "DifferentialPrivacy.max_validations": 0,
         "DifferentialPrivacy.calibrated": False,
+        "DifferentialPrivacy.hospital_size": None,
         "DifferentialPrivacy.label_noise_multiplier": None,
         "DifferentialPrivacy.max_records_per_patient": 8,
         "DifferentialPrivacy.vote_clip_nats": 1.0,
