@@ -31,7 +31,7 @@ from orchestrator.options import AppOptions
 from orchestrator.reports.evidence import EvidenceService
 from orchestrator.rounds.comments import CommentService
 from orchestrator.rounds.messages.service import MessageService
-from orchestrator.settings import Settings, SettingsError
+from orchestrator.settings import Settings, SettingsError, describe_setting
 from orchestrator.tasks.queries import SpecRepository
 from orchestrator.web.access.api_limits import Throttle
 from orchestrator.web.access.concurrency_limiter import RequestSlots
@@ -116,18 +116,21 @@ def open_artifacts(settings: Settings) -> ArtifactStore:
     """Open the configured artifact store: an S3 bucket or a folder.
 
     Raises:
-        SettingsError: The artifact settings contradict each other.
+        SettingsError: The artifact settings contradict each other, or the bucket's key is missing.
     """
     if (url := settings.artifact_bucket_url) is not None:
         # Only hubs that use S3 need botocore loaded.
-        from orchestrator.artifacts.bucket import BucketArtifactStore
+        from orchestrator.artifacts.bucket import BucketArtifactStore, KeyFileError
 
         if settings.artifact_quota_bytes:
             raise SettingsError("artifact_quota_bytes is for a folder; set the bucket's own quota instead")
         space = Space(
             settings.artifact_folder, settings.artifact_limit_bytes, None, settings.artifact_reserve_bytes
         )
-        return BucketArtifactStore(url, space, credentials_file=settings.artifact_credentials_file)
+        try:
+            return BucketArtifactStore(url, space, credentials_file=settings.artifact_credentials_file)
+        except KeyFileError as error:
+            raise SettingsError(f"{describe_setting('artifact_credentials_file')}: {error}") from None
     return FolderArtifactStore(
         settings.artifact_folder,
         settings.artifact_limit_bytes,

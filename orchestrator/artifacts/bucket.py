@@ -25,6 +25,7 @@ from urllib.parse import urlsplit
 
 import botocore.session
 from botocore.config import Config
+from botocore.credentials import SharedCredentialProvider
 from botocore.exceptions import BotoCoreError, ClientError
 
 from collegium.common.http.ca_bundle import CaBundleError, ca_bundle_path
@@ -58,6 +59,18 @@ _REMEDIES = {
 }
 
 
+class KeyFileError(Exception):
+    """A bucket's credentials file is unreadable, or holds no key."""
+
+
+def _require_key(file: Path, profile: str | None) -> None:
+    """Without this check, botocore would silently look for another key, and never read the file again."""
+    with suppress(BotoCoreError):
+        if SharedCredentialProvider(str(file), profile).load() is not None:
+            return
+    raise KeyFileError(f"{file} is unreadable, or lacks aws_access_key_id and aws_secret_access_key")
+
+
 class BucketArtifactStore(ArtifactStore):
     """An `ArtifactStore` in S3. Every method raises `UnavailableError` if the server fails.
 
@@ -65,6 +78,9 @@ class BucketArtifactStore(ArtifactStore):
         url: The bucket, as `https://SERVER/BUCKET`.
         space: Local folder and limits for staging uploads.
         credentials_file: AWS credentials file; the standard AWS lookup if None.
+
+    Raises:
+        KeyFileError: The credentials file holds no key.
     """
 
     def __init__(self, url: str, space: Space, *, credentials_file: Path | None = None) -> None:
@@ -74,6 +90,7 @@ class BucketArtifactStore(ArtifactStore):
         os.environ.update(build_no_proxy_env())
         session = botocore.session.Session()
         if credentials_file is not None:
+            _require_key(credentials_file, session.profile)
             session.set_config_variable("credentials_file", str(credentials_file))
         with self._errors():
             verify = ca_bundle_path()

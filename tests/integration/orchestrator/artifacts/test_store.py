@@ -19,6 +19,8 @@ from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.artifacts.ports import ArtifactStore, StoreUsage, UploadProgress, UploadRange
 from orchestrator.artifacts.receiving import Space
 from orchestrator.common.errors import ChunkLengthError, DigestMismatchError, StorageFullError
+from orchestrator.composition import open_artifacts
+from orchestrator.settings import Settings, SettingsError
 from tests.support.s3 import SECRET, S3Server
 
 LIMIT_BYTES = 1_000_000
@@ -395,6 +397,19 @@ def test_artifact_set_aside_for_removal_is_restored(
     if is_killed:
         store.restore_interrupted_removals()
     assert store.read(digest, LIMIT_BYTES) == DATA
+
+
+@pytest.mark.parametrize("content", [None, "", "no key", "[default]\naws_access_key_id = half\n"])
+def test_hub_does_not_start_without_the_key_that_it_names(tmp_path: Path, content: str | None) -> None:
+    if content is not None:
+        (tmp_path / "key").write_text(content)
+    settings = Settings(
+        artifact_folder=tmp_path,
+        artifact_bucket_url="http://127.0.0.1/any",
+        artifact_credentials_file=tmp_path / "key",
+    )
+    with pytest.raises(SettingsError, match="artifact_credentials_file"):
+        open_artifacts(settings)
 
 
 @pytest.mark.parametrize(
