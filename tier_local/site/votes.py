@@ -93,5 +93,5 @@ def compute_probe_metric(
     ]
     metrics = CohortResult.compute(summarize_in_groups(model.kind, cohort, 1).test).metrics
     return next(
-        (VoterMetric(name=name, source="probes", **dict(each)) for name, each in metrics.items()), None
+        (VoterMetric(name=name, source="probes", **each.model_dump()) for name, each in metrics.items()), None
     )
