@@ -18,7 +18,7 @@ from orchestrator.identity.tables import TokenRecord
 from orchestrator.settings import Settings
 
 WARNING_WINDOW_S = 30 * DAY_S
-ROUND_GAS = 12_500_000
+ROUND_GAS = 13_000_000
 """Gas for a round of 16 networks with a treasury and the default terms, rounded up."""
 _MIN_ROUNDS = 30
 _TIMEOUT_S = 10.0
