@@ -9,7 +9,7 @@ from examples.common.datasets import Row, read_rows, sample
 from examples.common.experiment import Comparison, Options, Result, run_experiment
 
 HERE = Path(__file__).resolve().parent
-TRAINING_IMAGES, TEST_IMAGES = 240, 200
+TRAINING_IMAGES, TEST_IMAGES = 300, 200
 LABELS = ("normal", "pneumonia")
 
 
