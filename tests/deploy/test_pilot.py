@@ -191,7 +191,7 @@ def test_upgraded_machines_train_lora_under_new_contracts(pilot: Pilot) -> None:
     for name in HOSPITALS:
         assert len(run_json(pilot[name], "hospital budget")["tasks"]) == 2
         tasks = wait_for(pilot[name], "tasks", '[.items[].state] == ["finished", "finished"]')["items"]
-        (retired,) = (each["spec_digest"] for each in tasks if each["task"] is None)
+        (retired,) = (each["spec_digest"] for each in tasks if each["name"] == "readmission")
         pilot[name].run(f"collegium hospital refuse {retired}")
 
 

@@ -19,6 +19,7 @@ from deploy.hub.builtin_chain.anvil import Anvil, run_anvil
 
 _BALANCE_WEI = 10**27
 _MAX_FREE_BYTES = 2_048
+"""Keeps a node from padding the journal. About twice a transaction that reveals 16 scores."""
 
 IsFree = Callable[[dict[str, Any]], bool]
 """Tells whether an account without currency may send a transaction, which is given as in JSON-RPC."""
