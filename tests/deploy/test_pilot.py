@@ -235,9 +235,11 @@ def test_single_hospital_is_restored_onto_a_new_machine(pilot: Pilot, tmp_path: 
 
     with boot(tmp_path, old.host, old.file("/etc/hosts").read_text()) as new:
         install(new)
-        for file in (*backups, "boreas.invite", "stays.csv", "state.tar"):
+        for file in (*backups, "boreas.invite", "notes.csv", "state.tar"):
             old.copy(f"/root/{file}", new)
-        new.follow(page["single hospital restore"].replace("aurora", "boreas"))
+        old.copy(MODEL, new)
+        new.run(f"chmod -R a+rX {MODEL}")
+        new.follow(page["single hospital restore"].replace("aurora", "boreas"), MODEL=MODEL)
         assert wait_for(new, "status", '.problems == ["paused"]')["key_fingerprint"] == key
         new.run("tar -xf ~/state.tar -C /srv; collegium hospital budget --recover --old-state /srv/state")
         new.follow(page["hospital resumes"])
