@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+import torch
 from matplotlib.figure import Figure
 
 import collegium
@@ -35,6 +36,9 @@ class Options:
     def load_task(self, file: Path, plugin: Path | None = None) -> collegium.Task:
         """Load a task, after building and installing any plugin project. The small form takes few steps."""
         settings = tomllib.loads(file.read_text())
+        if settings.get("base_model", {}).get("precision") == "bfloat16" and not _has_native_bfloat16():
+            print("This machine would only emulate bfloat16, so the example runs in float32.")
+            settings["base_model"]["precision"] = "float32"
         if plugin is not None:
             wheel = _run_collegium("plugin", "build", plugin, "--out", self.out)["wheel"]
             settings["plugin"] = _run_collegium(
@@ -103,6 +107,12 @@ def run_experiment(
     except (collegium.InvalidInputError, OSError) as error:
         parser.error(str(error))
     print(f"wrote results.md, results.json and results.png to {options.out}")
+
+
+def _has_native_bfloat16() -> bool:
+    if torch.cuda.is_available():
+        return torch.cuda.is_bf16_supported(including_emulation=False)
+    return any(map(torch.cpu.get_capabilities().get, ("avx512_bf16", "amx_bf16")))
 
 
 def _run_collegium(*arguments: str | Path) -> Any:
