@@ -711,7 +711,7 @@ latest = Neuestes
 
 verify-keys = Schlüssel des Verbunds prüfen
 verify-keys-call = <strong>Rufen Sie den Verbund an.</strong> Verwenden Sie die Nummer aus Ihrem Vertrag, nicht eine aus einer E-Mail zu diesem Antrag.
-verify-keys-enter = <strong>Lassen Sie sich vom Operator die Prüfnummer vorlesen.</strong> <code>collegium node init</code> hat sie als sechs Gruppen zu fünf Ziffern ausgegeben. Geben Sie sie unten ein.
+verify-keys-enter = <strong>Lassen Sie sich vom Operator die Prüfnummer vorlesen.</strong> <code>collegium node join</code> oder <code>init</code> hat sie als sechs Gruppen zu fünf Ziffern ausgegeben. Geben Sie sie unten ein.
 group-n = Gruppe { $n }
 verify-and-admit = Prüfen und Aufnahme entwerfen
 refuse = Ablehnen …

@@ -711,7 +711,7 @@ latest = Latest
 
 verify-keys = Verify the network's keys
 verify-keys-call = <strong>Call the network.</strong> Use the phone number in your contract, not one from an email about this request.
-verify-keys-enter = <strong>Ask its operator to read out the check number.</strong> <code>collegium node init</code> printed it as six groups of five digits. Enter them below.
+verify-keys-enter = <strong>Ask its operator to read out the check number.</strong> <code>collegium node join</code> or <code>init</code> printed it as six groups of five digits. Enter them below.
 group-n = Group { $n }
 verify-and-admit = Verify and draft admission
 refuse = Refuse …

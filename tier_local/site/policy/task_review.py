@@ -141,10 +141,12 @@ def _describe_votes(spec: TaskSpec) -> str:
 def _describe_recipients(spec: TaskSpec) -> str:
     recipients = (
         "your network's server, which combines its hospitals' results. The hub, the task's other networks "
-        "and whoever audits it get the network's updates and the model. The network's scores go on the chain"
+        "and whoever audits it get the network's updates and the model"
     )
+    if spec.has_scores:
+        recipients += ". The network's scores go on the chain"
     if not spec.training.secure_aggregation:
-        recipients += ". If no other hospital of your network takes part in a round, these are yours alone"
+        recipients += ". If you are your network's only hospital in a round, they all see your own results"
     if spec.training.workflow != "fedavg":
         recipients += ". Other hospitals of your network get your own updates"
     return recipients
