@@ -14,7 +14,7 @@ from collegium.common.access.oidc import OidcProvider
 from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.identity.single_sign_on import parse_grant
 
-CLIENT_SECRET = "a secret of the tests' own provider"
+CLIENT_SECRET = "a secret of the tests' own provider, with +/=%"
 PROVIDER = Path(__file__).with_suffix(".js")
 NODE = "0x" + "11" * 20
 GROUPS = {"ada": ["staff", "consortium-admins"], "olga": ["aare-it"], "carl": ["staff"]}

@@ -8,7 +8,7 @@ import logging
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
-from urllib.parse import urlsplit
+from urllib.parse import quote, urlsplit
 
 import httpx
 from authlib.oauth2.rfc6749.parameters import prepare_grant_uri
@@ -144,7 +144,8 @@ class OidcProvider:
 
     def _request_json(self, url: str, form: dict[str, str] | None = None) -> Any:
         """GET a URL, or POST a form, and return the JSON body. A POST's 4xx body is returned too."""
-        login = (self.client_id, self.client_secret) if form else None
+        # The provider decodes both, and would read a plus sign as a space (RFC 6749, section 2.3.1).
+        login = (quote(self.client_id, safe=""), quote(self.client_secret, safe="")) if form else None
         try:
             with open_client(timeout_s=_TIMEOUT_S) as client:
                 response = client.request("POST" if form else "GET", url, data=form, auth=login)
