@@ -21,7 +21,7 @@ bundle=$work/bundle
 # Not `pip download`: some dependencies are published only as source, and building them needs the internet.
 # Without --use-pep517, Debian 12's pip cannot build them.
 "$work/venv/bin/pip" wheel --use-pep517 -c constraints.txt --wheel-dir "$bundle/wheels" \
-  pip uv "${wheel}[${role/hospital/hospital,nf4}]"
+  pip uv "${wheel}[$role]"
 
 if [[ -n $model ]]; then
   echo "Fetching and testing $model ..."

@@ -36,7 +36,7 @@ install_from_source() {
   # Setuptools would pack the stale files of an earlier build.
   rm -rf build
   local packages=(".[$role]")
-  [[ $role != hospital ]] || packages=(--torch ".[hospital,nf4]")
+  [[ $role != hospital ]] || packages=(--torch ".[hospital]")
   "$prefix/bin/python" -I deploy/install_packages.py "${packages[@]}"
 }
 

@@ -4,7 +4,6 @@ import gc
 import time
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, get_args
 
@@ -83,9 +82,7 @@ def run_trials(task: BuiltTask, model_cache: Path, device_name: str, threads: in
     )
     specs = {each: _change(spec, "base_model", precision=each) for each in get_args(Precision)}
     for name, variant in (specs | {"DP-SGD": spec.model_copy(update={"privacy": _PRIVACY})}).items():
-        if name == "nf4" and not find_spec("bitsandbytes"):
-            yield note(name, "not checked, because it needs collegium[nf4]")
-        elif name == "bfloat16" and not has_bfloat16(gpu):
+        if name == "bfloat16" and not has_bfloat16(gpu):
             yield note(name, "not checked, because this GPU lacks it; use float16")
         else:
             try:

@@ -132,7 +132,7 @@ def test_gpu_check_needs_only_the_hospital_extra(dist: Path, tmp_path: Path) -> 
     )
     report = (tmp_path / "gpu-check.md").read_text()
     assert "| DP-SGD | ok |" in report
-    assert "| nf4 | note |" in report
+    assert "| nf4 | ok |" in report
 
 
 def test_the_verifiers_commands_work(dist: Path, tmp_path: Path) -> None:

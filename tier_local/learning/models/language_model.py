@@ -13,7 +13,6 @@ import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from functools import partial
-from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -57,8 +56,7 @@ def load_model(
         attn_implementation: How to compute attention. Default: `sdpa` if the model supports it, else `eager`.
 
     Raises:
-        InvalidInputError: `nf4` is requested and bitsandbytes is not installed, or the attention
-            implementation does not support the device, the precision or the model.
+        InvalidInputError: The attention implementation does not support the device, precision or model.
         JobFailedError: A weight is missing from the checkpoint or has the wrong shape.
     """
     require_attention(attn_implementation, device)
@@ -110,14 +108,11 @@ def build_precision_options(
     `nf4_dtype` is that of the activations and the unquantized weights in the precision `nf4`.
 
     Raises:
-        InvalidInputError: The model needs bitsandbytes, which is not installed. Or it was published in
-            quantized form, and cannot have this precision.
+        InvalidInputError: The model was published in quantized form, and cannot have this precision.
     """
     config = load_config(folder)
     if not is_quantized(config) and precision != "nf4":
         return {"dtype": precision}
-    if find_spec("bitsandbytes") is None:
-        raise InvalidInputError("the precision nf4 needs bitsandbytes at the site: install collegium[nf4]")
     if is_quantized(config):
         require_precision(folder, precision)
         # It brings its own settings. Transformers would convert only some of its weights to another dtype.
@@ -158,7 +153,6 @@ def load_model_for_merging(folder: Path, precision: Precision) -> PreTrainedMode
     other is loaded as stored.
 
     Raises:
-        InvalidInputError: `precision` is `nf4` and bitsandbytes is not installed.
         JobFailedError: A weight is missing from the checkpoint or has the wrong shape.
     """
     model = load_model_as_stored(folder)
