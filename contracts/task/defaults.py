@@ -47,20 +47,18 @@ def get_setting(settings: DraftSettings, path: str, default: Any = None) -> Any:
     return value
 
 
-def merge_settings(base: DraftSettings, changes: DraftSettings, *, is_schema: bool = False) -> dict[str, Any]:
+def merge_settings(base: DraftSettings, changes: DraftSettings) -> dict[str, Any]:
     """Return ``base`` with ``changes`` applied, table by table.
 
-    None removes a key, except in a JSON Schema's ``const`` and ``default``, which hold any JSON value.
+    None removes a key. A JSON Schema is one value, and replaces an earlier one.
     """
     merged = dict(base)
     for key, value in changes.items():
-        if is_schema and key in ("const", "default"):
-            merged[key] = value
-        elif value is None:
+        if value is None:
             merged.pop(key, None)
-        elif isinstance(value, Mapping):
+        elif isinstance(value, Mapping) and key != "json_schema":
             table = base[key] if isinstance(base.get(key), Mapping) else {}
-            merged[key] = merge_settings(table, value, is_schema=is_schema or key == "json_schema")
+            merged[key] = merge_settings(table, value)
         else:
             merged[key] = value
     return merged

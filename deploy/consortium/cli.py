@@ -196,6 +196,8 @@ def _parse_settings(assignments: Mapping[str, str]) -> dict[str, Any]:
     for key, text in assignments.items():
         if outer := next((each for each in assignments if key.startswith(f"{each}.")), None):
             raise InvalidInputError(f"--set: {key} is part of {outer}; set only one of them")
+        if key.startswith("data.json_schema."):
+            raise InvalidInputError(f"--set: {key} is part of one value; set all of data.json_schema")
         try:
             (value,) = tomllib.loads(f"value = {text}").values()
         except ValueError:

@@ -61,3 +61,9 @@ def test_a_key_that_is_overridden_gets_a_warning(tmp_path: Path, options: list[s
     tasks, output = simulate(tmp_path, *options)
     assert tasks
     assert other in output
+
+
+def test_a_schema_is_replaced_whole(tmp_path: Path) -> None:
+    task = Task(DRAFT).update(data={"json_schema": {"required": ["dose"]}})
+    assert task.update(data={"json_schema": '{"const": null}'}).spec.data.json_schema == {"const": None}
+    assert not simulate(tmp_path, "--set=data.json_schema.type=object")[0]
