@@ -115,4 +115,5 @@ def _format_report(checks: Sequence[Check], model: str) -> str:
 def _anonymize(detail: str) -> str:
     """Remove the host's name and all but system paths, which a library's error may quote."""
     detail = re.sub(r"(?<![\w/])/(?!dev/|proc/)[^\s'\"`,;)]+", "(a path)", sanitize_line(detail))
-    return re.sub(rf"\b{re.escape(socket.gethostname())}\b", "(the host)", detail).replace("|", "\\|")
+    host = re.escape(socket.gethostname().partition(".")[0])
+    return re.sub(rf"(?i)\b{host}(\.[\w-]+)*\b", "(the host)", detail).replace("|", "\\|")
