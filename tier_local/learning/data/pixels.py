@@ -45,8 +45,8 @@ class Pixels:
         if isinstance(cell, dict):
             # The layout of Hugging Face's Parquet files.
             cell = cell.get("bytes")
-        # These errors' messages could quote the record.
-        with suppress(OSError, SyntaxError, TypeError, ValueError, Image.DecompressionBombError):
+        # A decoder can raise anything for a damaged file, and its message could quote the record.
+        with suppress(Exception):
             if isinstance(cell, str) and re.fullmatch("[0-9a-fA-F]+", cell):
                 grey = np.frombuffer(bytes.fromhex(cell), np.uint8)
                 return cls(grey.reshape(2 * [math.isqrt(grey.size)]))

@@ -18,6 +18,7 @@ from tests.support.kind_data import write_rows
 from tier_local.common.errors import DictionaryError, InvalidInputError
 from tier_local.learning.data import dicom, image_files
 from tier_local.learning.data.mapping import SiteMapping
+from tier_local.learning.data.pixels import Pixels
 from tier_local.learning.data.records import InvalidRecordError
 from tier_local.learning.kinds.fields import convert_to_json
 from tier_local.learning.tasks.check import CheckResult, check_data
@@ -238,3 +239,9 @@ def test_an_unusable_file_is_rejected_by_name(
     (write_folder(tmp_path, count=1) / "plain/other").write_bytes(REFUSED[reason])
     (found,) = check(task, tmp_path).rejected
     assert reason in found
+
+
+def test_damaged_metadata_rejects_only_its_own_record(tmp_path: Path) -> None:
+    Image.new("L", (8, 8)).save(tmp_path / "damaged.png", exif=b"Exif\0\0II*\0")
+    with pytest.raises(InvalidRecordError):
+        Pixels.decode("image", base64.b64encode((tmp_path / "damaged.png").read_bytes()).decode())
