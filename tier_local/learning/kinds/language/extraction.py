@@ -7,10 +7,11 @@ scores like a missing one.
 
 import json
 import re
-from collections import Counter, defaultdict
+from collections import Counter, defaultdict, deque
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache, reduce
+from itertools import islice
 from statistics import fmean
 from typing import Any, NoReturn
 from urllib.parse import unquote
@@ -21,7 +22,7 @@ import rfc8785
 from contracts.task.data import EXTRACTION_METRICS
 from contracts.validation.statistics import JSON_FIELD_PATTERN, MAX_JSON_FIELDS
 from tier_local.common.errors import InvalidInputError
-from tier_local.learning.data.cells import parse_cell
+from tier_local.learning.data.cells import parse_cell, parse_text
 from tier_local.learning.data.disclosure import MIN_PATIENTS, Tally
 from tier_local.learning.data.records import InvalidRecordError, load_json
 from tier_local.learning.data.row_files import Struct
@@ -74,13 +75,7 @@ class Extraction:
         except (ValueError, jsonschema_rs.ReferencingError) as error:
             raise InvalidInputError(f"data/json_schema: {str(error).splitlines()[0]}") from None
         self._schema = schema
-        top = self._expand([schema])
-        self._is_list = not any("properties" in each for each in top)
-        """Whether the fields are those of a list's items."""
-        objects = self._expand(each.get("items") for each in top) if self._is_list else top
-        keys = {key for each in objects for key in each.get("properties", ())}
-        names = (key for key in keys if re.fullmatch(JSON_FIELD_PATTERN, key))
-        self._fields = sorted(names)[:MAX_JSON_FIELDS]
+        self._fields = {".".join(path): path for path in islice(self._iter_fields(), MAX_JSON_FIELDS)}
         self.field_metrics = [f"{field}.{name}" for field in self._fields for name in _FACT_METRICS]
         self.allows_null = self._validator.is_valid(None)
         """Whether a null in the completion's column is the value `null`, and not a missing completion."""
@@ -117,14 +112,28 @@ class Extraction:
         """
         reasoning, response = split_reasoning(content)
         value = _parse_response(response)
+        # A code such as 428.10 stays a text if the schema allows that, unless parsing it loses nothing.
+        is_text = not isinstance(value, dict | list) and self._validator.is_valid(response)
+        if is_text and not (_is_spelling(response, value) and self._validator.is_valid(value)):
+            value = response
         text = format_json(value)
         if error := next(self._validator.iter_errors(json.loads(text)), None):
-            # A code such as 428.0 is a text if the schema wants one.
-            text = format_json(response)
-            if isinstance(value, dict | list) or not self._validator.is_valid(response):
-                rule = "/".join(map(str, error.schema_path))
-                raise InvalidRecordError("completion", f"does not fit the task's json_schema at /{rule}")
+            rule = "/".join(map(str, error.schema_path))
+            raise InvalidRecordError("completion", f"does not fit the task's json_schema at /{rule}")
         return join_reasoning(reasoning, text) if reasoning else text
+
+    def _iter_fields(self) -> Iterator[tuple[str, ...]]:
+        """Yield the paths of the schema's keys, through objects and lists of objects, outermost first."""
+        pending = deque[tuple[tuple[str, ...], list[Any]]]([((), [self._schema])])
+        while pending:
+            path, schemas = pending.popleft()
+            own = self._expand(schemas)
+            own += self._expand(each.get("items") for each in own)
+            tables = [each.get("properties", {}) for each in own]
+            for key in sorted(set().union(*tables)):
+                if re.fullmatch(JSON_FIELD_PATTERN, ".".join((*path, key))):
+                    yield (*path, key)
+                    pending.append(((*path, key), [each.get(key) for each in tables]))
 
     def _expand(self, schemas: Iterable[Any]) -> list[Mapping[str, Any]]:
         """Return the schemas, and all that they include through `$ref`, `allOf`, `anyOf` and `oneOf`."""
@@ -148,20 +157,16 @@ class Extraction:
         found, expected = (text and json.loads(text, object_hook=_drop_nulls) for text in texts)
         scores = dict.fromkeys(EXTRACTION_METRICS, 0.0)
         if texts[0] is not None:
-            # Finding no fact where there is none is right.
-            scores |= _compare(_count_facts(found), _count_facts(expected)) or dict.fromkeys(
-                _FACT_METRICS, 1.0
-            )
             scores["valid_json"] = float(self._validator.is_valid(json.loads(texts[0])))
+            # A valid output is right to find no fact where there is none.
+            scores |= _compare(_count_facts(found), _count_facts(expected)) or dict.fromkeys(
+                _FACT_METRICS, scores["valid_json"]
+            )
             scores["exact_match"] = float(None not in texts and json.dumps(found) == json.dumps(expected))
-        for field in self._fields:
-            own = _compare(self._count_field(found, field), self._count_field(expected, field))
+        for field, path in self._fields.items():
+            own = _compare(_count_field(found, path), _count_field(expected, path))
             scores |= {f"{field}.{name}": value for name, value in own.items()}
         return scores
-
-    def _count_field(self, value: Any, field: str) -> _Facts:
-        objects = value if self._is_list and isinstance(value, list) else [value]
-        return sum((_count_facts(each.get(field)) for each in objects if isinstance(each, dict)), Counter())
 
 
 def average_scores(scores: Sequence[Mapping[str, float]], names: Iterable[str]) -> dict[str, float]:
@@ -239,6 +244,13 @@ def _parse_response(response: str) -> Any:
         return parse_cell(response)
 
 
+def _is_spelling(text: str, value: Any) -> bool:
+    """Return whether a text is how a record's cell with this parsed value would be written."""
+    if isinstance(value, int | float):
+        return parse_text("completion", value) == text
+    return isinstance(value, str) or text == "null"
+
+
 def _read_output(content: str) -> str | None:
     """Return the canonical text of a model's response, or None unless that is strict JSON."""
     # Some generation prompts open the reasoning, so that a completion only closes it.
@@ -261,6 +273,13 @@ def _count_facts(value: Any) -> _Facts:
             yield from ((path, json.dumps(item)) for item in (value if isinstance(value, list) else [value]))
 
     return Counter(walk((), value))
+
+
+def _count_field(value: Any, path: Sequence[str]) -> _Facts:
+    if not path:
+        return _count_facts(value)
+    objects = (each for each in (value if isinstance(value, list) else [value]) if isinstance(each, dict))
+    return sum((_count_field(each.get(path[0]), path[1:]) for each in objects), Counter())
 
 
 def _compare(found: _Facts, expected: _Facts) -> dict[str, float]:

@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from contracts.validation.statistics import MAX_JSON_FIELDS
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.records import InvalidRecordError
 from tier_local.learning.kinds.language.extraction import Extraction, average_scores, propose_schema
@@ -82,3 +83,25 @@ def test_one_patients_many_records_do_not_change_a_proposed_schema() -> None:
 def test_a_schema_that_is_invalid_or_unsafe_is_refused(schema: dict[str, Any]) -> None:
     with pytest.raises(InvalidInputError):
         Extraction(schema)
+
+
+@pytest.mark.parametrize("text", ["428.10", "428.0", "None", "NaN", "True", "(1, 2)"])
+def test_a_text_is_not_changed_into_another_value(text: str) -> None:
+    assert Extraction({}).normalize(text) == f'"{text}"'
+
+
+@pytest.mark.parametrize("text", ["428.1", "null", "true", '""'])
+def test_a_scalar_is_a_completion(text: str) -> None:
+    assert Extraction({}).normalize(text) == text
+
+
+def test_the_fields_of_nested_entities_are_scored() -> None:
+    extraction = Extraction({"type": "object", "properties": {"drugs": {"items": SCHEMA}}})
+    found = extraction.score('{"drugs":[{"drug":"x","mg":1}]}', '{"drugs":[{"drug":"x","mg":10}]}')
+    assert (found["drugs.f1"], found["drugs.drug.f1"], found["drugs.mg.f1"]) == (0, 1, 0)
+    assert extraction.score("null", '{"drugs":[]}')["f1"] == 0
+
+
+def test_a_recursive_schema_has_a_limited_number_of_fields() -> None:
+    tree = {"properties": {"left": {"$ref": "#"}, "right": {"$ref": "#"}}}
+    assert len(Extraction(tree).field_metrics) == 3 * MAX_JSON_FIELDS
