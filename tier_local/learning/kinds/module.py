@@ -8,7 +8,7 @@ import math
 from abc import abstractmethod
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar, Generic, Literal, TypeVar
@@ -280,6 +280,12 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
             raise InvalidInputError(f"{data.kind} {'takes no' if data.labels else 'needs'} data.labels")
         if cls.defaults.inputs and len(data.inputs) != 1:
             raise InvalidInputError(f"{data.kind} takes one input column; name it with --column inputs=NAME")
+
+    @classmethod
+    def require_data(cls, request: DraftRequest) -> None:
+        """Look for the columns and the patients."""
+        inputs, targets, has_labels = Drafter(cls, None).describe_columns()
+        Sample(replace(request, warn=lambda _: None), inputs, targets, has_labels=has_labels)
 
     @classmethod
     def suggest(cls, request: DraftRequest) -> DraftSettings:

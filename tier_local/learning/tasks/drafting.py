@@ -5,6 +5,7 @@ import logging
 import shlex
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, get_args
 
@@ -225,19 +226,10 @@ def draft(
         roles["site"] = site_column
     cache, named = Path(model_cache), _name_columns({**(columns or {}), **roles})
     files, site = _separate_sites(open_tables(data), named.pop("site", None), named, warn)
+    probe_files = None if probes is None else open_tables(probes)
+    if public_texts and not Path(public_texts).is_file():
+        raise InvalidInputError(f"--public-texts: {public_texts} is not a file")
     installed = _install(Path(plugin), cache, warn) if plugin else None
-    chosen_data = merge_settings({}, {"data": {"system": system, "options": options or None}})
-    if model and not kind:
-        # Before the download, which can take an hour.
-        import_kind(DEFAULT_KIND, None).require_data(
-            DraftRequest(
-                chosen_data, files, named, None, freeze_a, warn, one_row_per_person=one_row_per_person
-            )
-        )
-    source, folder = models.fetch_for_draft(str(model), cache) if model else (None, None)
-    if start is not None:
-        # A PEFT folder's settings can depend on the base model's weights.
-        start = SavedAdapter.read(start.file, model_folder=folder, warn=warn)
     packaged = None
     if script:
         # Imported late, because it needs torch.
@@ -249,13 +241,11 @@ def draft(
         raise InvalidInputError(
             "--dictionary and --subgroup need a --kind; a chat task's subgroups are its strata"
         )
-    suggest = load_drafter(kind or DEFAULT_KIND, folder, installed)
     chosen = {
-        "model": source and str(source),
         "rounds": rounds,
         "plugin": installed and installed.wheel.digest,
         "public_texts": public_texts and str(Path(public_texts).absolute()),
-        "data": {"kind": kind, **chosen_data["data"]},
+        "data": {"kind": kind, "system": system, "options": options or None},
         "training": {
             "secure_aggregation": secure_aggregation or None,
             "trainer_args": trainer_args or None,
@@ -266,25 +256,34 @@ def draft(
     if trainer != BUILTIN_TRAINER:
         # A script does a round's work, such as an epoch, in every inner round.
         settings["training"] |= {"trainer": trainer, "inner_rounds": 1}
+    request = DraftRequest(
+        settings,
+        files,
+        named,
+        None,
+        freeze_a,
+        warn,
+        epsilon is not None,
+        one_row_per_person,
+        max_tokens=config.values.cutoff_len if config else None,
+        blocks=blocks,
+        dictionary=entries,
+        subgroups=groups,
+        earlier_task=start.task if start else None,
+    )
     with as_invalid_input(ProtocolError):
         if installed:
             installed.wheel.require(kind or DEFAULT_KIND, trainer)
-        request = DraftRequest(
-            settings,
-            files,
-            named,
-            folder,
-            freeze_a,
-            warn,
-            epsilon is not None,
-            one_row_per_person,
-            max_tokens=config.values.cutoff_len if config else None,
-            blocks=blocks,
-            dictionary=entries,
-            subgroups=groups,
-            earlier_task=start.task if start else None,
-        )
-        settings = merge_settings(settings, suggest(request))
+        if model and is_builtin_kind(kind or DEFAULT_KIND):
+            # Before the download, which can take an hour.
+            import_kind(kind or DEFAULT_KIND, None).require_data(request)
+        source, folder = models.fetch_for_draft(str(model), cache) if model else (None, None)
+        if start is not None:
+            # A PEFT folder's settings can depend on the base model's weights.
+            start = SavedAdapter.read(start.file, model_folder=folder, warn=warn)
+        settings = merge_settings(settings, {"model": source and str(source)})
+        suggest = load_drafter(kind or DEFAULT_KIND, folder, installed)
+        settings = merge_settings(settings, suggest(replace(request, settings=settings, model_folder=folder)))
         patients = settings.pop("patients", settings["hospital_size"])
         if start is not None:
             settings = _continue_from(start, settings, warn, freeze_a=freeze_a)
@@ -310,7 +309,7 @@ def draft(
             config.warn_of_step_limits(parsed.to_spec().training, size, warn)
     _require_start_fits(task, folder)
     if probes is not None or public_sample:
-        task = add_probes(task, data if probes is None else probes, warn)
+        task = add_probes(task, data if probe_files is None else probe_files, warn)
     task = _plan_transfers(task, folder, warn)
     task = _plan_validation(task, patients, len(sites), warn)
     _report(task, warn)

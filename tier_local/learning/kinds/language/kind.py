@@ -136,11 +136,12 @@ class CausalLm(TaskKind[Example]):
     def require_fits(self, spec: TaskSpec) -> None:
         """Check the task's prompts and precision, and compare `max_tokens` with the model's context."""
         require_precision(self.model_folder, spec.base_model.precision)
-        prompts = f"{self.data.system or ''} {getattr(self.data, 'prompt', '')}"
+        labels = getattr(self.data, "completions", ())
+        prompts = " ".join([self.data.system or "", getattr(self.data, "prompt", ""), *labels])
         if token := next((each for each in get_control_tokens(self.tokenizer) if each in prompts), None):
             raise InvalidInputError(
-                f"data: the task's prompt contains the control token {token!r}, which training reads as "
-                "text and an exported model would not; remove it"
+                f"data: the task's prompt or a label contains the control token {token!r}, which an "
+                "exported model would not read as text; remove it"
             )
         if self.data.image:
             if not isinstance(spec.adapter, Lora) or spec.training.trainer != BUILTIN_TRAINER:

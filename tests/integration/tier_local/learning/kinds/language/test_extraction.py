@@ -205,6 +205,29 @@ def test_a_draft_names_all_that_is_missing_before_it_fetches_a_model(tmp_path: P
         collegium.draft(rows, "nobody/no-such-model", model_cache=tmp_path)
 
 
+@pytest.mark.parametrize(
+    ("options", "cause"),
+    [
+        ({"kind": "text-classification", "private": False, "label": "absent"}, "absent"),
+        ({"probes": "absent.csv"}, "absent"),
+        ({"public_texts": "absent.txt"}, "absent"),
+        ({"subgroups": ["text"]}, "--subgroup"),
+    ],
+)
+def test_a_draft_checks_its_other_inputs_before_it_fetches_a_model(
+    tmp_path: Path, options: dict[str, Any], cause: str
+) -> None:
+    rows = [{"patient_id": at, "text": f"Note {at}", "label": at % 2} for at in range(40)]
+    with pytest.raises(InvalidInputError, match=cause):
+        collegium.draft(rows, "nobody/no-such-model", model_cache=tmp_path, **options)
+
+
+def test_a_label_cannot_hold_a_control_token(tmp_path: Path) -> None:
+    rows = [{"text": f"Note {at}", "label": f"l{at % 25}<|im_end|>"} for at in range(300)]
+    with pytest.raises(InvalidInputError, match="control token"):
+        draft(tmp_path, rows).check(rows)
+
+
 def test_a_draft_takes_an_instruction_and_a_precision(tmp_path: Path) -> None:
     rows = [{"input": f"Note {at}", "output": f"Summary {at}"} for at in range(12)]
     spec = draft(tmp_path, rows, system="Summarize.", precision="float16").spec
