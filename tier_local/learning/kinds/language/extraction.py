@@ -113,14 +113,20 @@ class Extraction:
         reasoning, response = split_reasoning(content)
         value = _parse_response(response)
         # A code such as 428.10 stays a text if the schema allows that, unless parsing it loses nothing.
-        is_text = not isinstance(value, dict | list) and self._validator.is_valid(response)
-        if is_text and not (_is_spelling(response, value) and self._validator.is_valid(value)):
+        is_text = not isinstance(value, dict | list) and self._accepts(response)
+        if is_text and not (_is_spelling(response, value) and self._accepts(value)):
             value = response
         text = format_json(value)
         if error := next(self._validator.iter_errors(json.loads(text)), None):
             rule = "/".join(map(str, error.schema_path))
             raise InvalidRecordError("completion", f"does not fit the task's json_schema at /{rule}")
         return join_reasoning(reasoning, text) if reasoning else text
+
+    def _accepts(self, value: Any) -> bool:
+        try:
+            return self._validator.is_valid(value)
+        except UnicodeEncodeError:
+            return False
 
     def _iter_fields(self) -> Iterator[tuple[str, ...]]:
         """Yield the paths of the schema's keys, through objects and lists of objects, outermost first."""

@@ -105,3 +105,8 @@ def test_the_fields_of_nested_entities_are_scored() -> None:
 def test_a_recursive_schema_has_a_limited_number_of_fields() -> None:
     tree = {"properties": {"left": {"$ref": "#"}, "right": {"$ref": "#"}}}
     assert len(Extraction(tree).field_metrics) == 3 * MAX_JSON_FIELDS
+
+
+def test_invalid_unicode_rejects_only_its_record() -> None:
+    with pytest.raises(InvalidRecordError):
+        Extraction({}).normalize("a\ud800")
