@@ -7,7 +7,7 @@ from examples.common.datasets import Row, read_rows, sample
 from examples.common.experiment import Comparison, Options, Result, run_experiment
 
 HERE = Path(__file__).resolve().parent
-TRAINING_SENTENCES, TEST_SENTENCES = 600, 300
+TRAINING_SENTENCES, TEST_SENTENCES = 300, 300
 
 
 def build_record(words: list[str], tags: list[str]) -> Row:
