@@ -41,7 +41,8 @@ def run(options: Options) -> Iterator[Result]:
     """Teach SmolLM2 to list the diseases in a sentence, among three networks."""
     if options.data:
         train = sample(read_part(options.data, "train"), TRAINING_SENTENCES)
-        test = sample(read_part(options.data, "test"), TEST_SENTENCES)
+        # The first half of this sample was used to choose the settings, so it is not scored.
+        test = sample(read_part(options.data, "test"), 2 * TEST_SENTENCES)[-TEST_SENTENCES:]
     else:
         train, test = list(map(generate_record, range(45))), list(map(generate_record, range(45, 47)))
     trained = options.simulate(
