@@ -305,7 +305,7 @@ class OfferList(LifecycleModel):
         offers: Null until the node has sent any.
         failures: The hospital's part in the tasks whose latest job it failed, although it reported `ready`.
         node_silent_since_unix_s: Set if the server no longer hears from its node.
-        now_unix_s: The server's time, with which a site compares its own.
+        now_unix_s: The chain's time as far as the server knows it, with which a site compares its own.
     """
 
     offers: Offers | None

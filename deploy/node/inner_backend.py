@@ -74,10 +74,10 @@ class LocalTierBackend:
         with _translate_errors():
             return commands.deliver(Network.read(self._settings_file), job, files, out, sites, self._runner)
 
-    def offer(self, offers: Sequence[Offer], file: bytes) -> NetworkReports:
+    def offer(self, offers: Sequence[Offer], file: bytes, chain_unix_s: float) -> NetworkReports:
         """Give the network's server the offers and one of their files, and return the hospitals' reports."""
         with _translate_errors():
-            return offer_tasks(Network.read(self._settings_file), offers, file)
+            return offer_tasks(Network.read(self._settings_file), offers, file, chain_unix_s)
 
     def count(self, spec: TaskSpec) -> DatasetStatistics:
         """Return the sum of the hospitals' counts of their records for a task."""

@@ -64,9 +64,9 @@ class NetworkQuery:
         """Call `InnerBackend.status`."""
         return self._call(methodcaller("status"), NetworkStatus)
 
-    def offer(self, offers: Sequence[Offer], file: bytes) -> NetworkReports:
+    def offer(self, offers: Sequence[Offer], file: bytes, chain_unix_s: float) -> NetworkReports:
         """Call `InnerBackend.offer`."""
-        return self._call(methodcaller("offer", offers, file), NetworkReports)
+        return self._call(methodcaller("offer", offers, file, chain_unix_s), NetworkReports)
 
     def close(self) -> None:
         """Kill the process."""

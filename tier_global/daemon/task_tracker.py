@@ -75,7 +75,7 @@ class TaskTracker:
         config: NodeConfig,
         connect: Callable[[], JsonRpcChainView],
         login: HubLogin,
-        offer: Callable[[Sequence[Offer], bytes], NetworkReports],
+        offer: Callable[[Sequence[Offer], bytes, float], NetworkReports],
         clock: Clock,
     ) -> None:
         self._config, self._connect, self._login = config, connect, login
@@ -91,6 +91,7 @@ class TaskTracker:
         self._specs: dict[str, TaskSpec] = {}
         self._templates = [each.offer.spec_digest for each in self.tasks if each.offer.task is None]
         self._read_due_s = -math.inf
+        self._clock_ahead_s = 0.0
         self._hub_waits: dict[int, Sequence[Wait]] = {}
         self._outages: list[tuple[str | None, Wait]] = []
         """Each with the digest of the only file that it concerns, if any."""
@@ -171,6 +172,7 @@ class TaskTracker:
 
     def _read_chain(self) -> None:
         chain = self._connect()
+        self._clock_ahead_s = chain.clock_ahead_s()
         for number in range(1, chain.read(int, "Tasks", "taskCount") + 1):
             if number not in self._views or not is_settled(self._views[number], self._now_unix_s):
                 # In this order: a used-up approval next to an older view would look like a revocation.
@@ -331,16 +333,19 @@ class TaskTracker:
         # The hospitals get the waits that follow from their reports in a second call, if those have changed.
         sent = {each.key: each.offer.waits for each in self.tasks}
         offers = [each.offer.model_copy(update={"waits": sent.get(each.key, ())}) for each in tasks]
-        if (network := self._offer(offers, b"")).reports is None:
+        if (network := self._post(offers)).reports is None:
             self._outages.append((None, self._build_wait("network", "server_unreachable")))
         self.named_sites = select_named_sites(network, self.named_sites)
         tasks[:] = map(partial(self._assess, network), tasks)
         wanted = {digest for each in offers for digest in each.files}
         for digest in wanted.intersection(network.reports.missing_files if network.reports else ()):
             if file := self._read_file(digest):
-                self._offer(offers, file)
+                self._post(offers, file)
         if (latest := [self._add_waits(each).offer for each in tasks]) != offers:
-            self._offer(latest, b"")
+            self._post(latest)
+
+    def _post(self, offers: Sequence[Offer], file: bytes = b"") -> NetworkReports:
+        return self._offer(offers, file, self._clock.now_unix_s() - self._clock_ahead_s)
 
     def _read_file(self, digest: str) -> bytes | None:
         if digest in self._specs:

@@ -93,12 +93,13 @@ class InnerBackend(Protocol):
     def deliver(self, job: Job, files: JobFiles, out: Path, sites: Collection[str]) -> set[str]:
         """Have `sites` store the job's parent as the task's final model, and return those to try again."""
 
-    def offer(self, offers: Sequence[Offer], file: bytes) -> NetworkReports:
+    def offer(self, offers: Sequence[Offer], file: bytes, chain_unix_s: float) -> NetworkReports:
         """Offer the hospitals these tasks instead of the earlier ones, and return their reports.
 
         Args:
             offers: The tasks.
             file: One of the `missing_files` of the previous result, or no bytes.
+            chain_unix_s: The chain's time, with which the hospitals compare their clocks.
         """
 
     def count(self, spec: TaskSpec) -> DatasetStatistics:

@@ -62,7 +62,7 @@ def _add_metrics(file: Path, gauge: Callable[..., Gauge]) -> None:
         gauge("epsilon_spent", "The most that all tasks have spent of a patient's budget.").set(epsilon.spent)
         gauge("epsilon_limit", "Each patient's privacy budget.").set(epsilon.limit)
     if (ahead_s := resources.clock_ahead_s) is not None:
-        gauge("clock_ahead_seconds", "The site's clock minus that of its network's server.").set(ahead_s)
+        gauge("clock_ahead_seconds", "The site's clock minus the consortium's time.").set(ahead_s)
 
 
 def _read_notify_settings(file: Path) -> NotifySettings:

@@ -55,7 +55,7 @@ class Resources(BaseModel):
 
     `disk` is the fullest one that the site writes to. `gpus` is null if the site uses a GPU, but `nvidia-smi`
     cannot describe it. `epsilon` is null if the policy or the egress log is unusable or out of date.
-    `clock_ahead_s` is relative to the network's server at the last contact, and null before the first.
+    `clock_ahead_s` is relative to the consortium's time at the last contact, and null before the first.
     """
 
     disk: Capacity
@@ -86,7 +86,7 @@ class Resources(BaseModel):
         if self.epsilon is not None:
             yield f"privacy budget: ε {self.epsilon.spent:.2f} of {self.epsilon.limit:g} spent"
         if self.clock_ahead_s is not None:
-            yield f"clock: {self.clock_ahead_s:+} s from that of the network's server"
+            yield f"clock: {self.clock_ahead_s:+} s from the consortium's time"
 
 
 def measure_resources(hospital: Hospital) -> Resources:

@@ -48,20 +48,25 @@ class OfferBoard:
         self._changed = threading.Condition()
         self._offers: tuple[Offer, ...] | None = None
         self._posted_unix_s = now_unix_s()
+        self._clock_ahead_s = 0.0
         self._reports: dict[str, dict[str, Participation]] = {}
         self._shares_status: dict[str, bool] = {}
         self._report_counts = Counter[str]()
         self._connections = Counter[str]()
         self._failures: dict[tuple[str, str], Participation] = {}
 
-    def post(self, offers: tuple[Offer, ...], file: bytes = b"") -> None:
+    def post(self, offers: tuple[Offer, ...], file: bytes = b"", chain_unix_s: float | None = None) -> None:
         """Replace the offers, store one of their files, and delete the files that they no longer need.
+
+        The sites' time follows `chain_unix_s`, because a single hospital's server shares its site's clock.
 
         Raises:
             OSError: The disk is full.
         """
         with self._changed:
             self._offers, self._posted_unix_s = offers, self._now_unix_s()
+            if chain_unix_s is not None:
+                self._clock_ahead_s = self._posted_unix_s - chain_unix_s
             self._folder.mkdir(mode=0o700, exist_ok=True)
             if file:
                 atomic_write(self._folder / sha256_digest(file), file)
@@ -109,7 +114,7 @@ class OfferBoard:
                 offers=self._offers,
                 failures=failures,
                 node_silent_since_unix_s=since_unix_s,
-                now_unix_s=int(self._now_unix_s()),
+                now_unix_s=int(self._now_unix_s() - self._clock_ahead_s),
             )
 
     def record_outcome(self, spec_digest: str, heartbeats: Iterable[SiteHeartbeat]) -> None:

@@ -71,7 +71,7 @@ class InboxState(BaseModel):
         templates: The tasks that were ever offered for counts alone.
         contact_unix_s: When the site last heard from its server, to within half a minute.
         node_silent_since_unix_s: Set if the server no longer hears from its node.
-        clock_ahead_s: By how much the site's clock was ahead of the server's at that contact.
+        clock_ahead_s: By how much the site's clock was ahead of the chain's time at that contact.
     """
 
     offers: dict[Digest, Offer] = {}

@@ -13,7 +13,7 @@ const PROBLEMS = {
   gpu_unknown: "The GPU does not respond to nvidia-smi.",
   low_privacy_budget: "Some patients' privacy budget is almost spent.",
   privacy_budget_unknown: "The privacy budget cannot be read, or must be recovered.",
-  wrong_clock: "This machine's clock differs from that of the network's server. Synchronize the wrong one with NTP.",
+  wrong_clock: "This machine's clock differs from the consortium's time. Synchronize it with NTP.",
 };
 const EVENTS = {
   egress: (entry) => [`Sent to ${entry.recipient}`,
@@ -108,7 +108,7 @@ function describeResources({ disk, memory, gpus, epsilon, clock_ahead_s: aheadS 
     ["Memory", free(memory)],
     ["GPU", gpus?.length ? gpus.map((each) => el("div", `${each.name}: ${free(each)}`)) : gpus ? "None in use" : "Unknown"],
     ["Privacy budget", epsilon ? `ε = ${epsilon.spent.toFixed(2)} of ${epsilon.limit} spent` : "Unknown"],
-    ["Clock", aheadS === null ? "Not compared yet" : `${clock} the network's server`],
+    ["Clock", aheadS === null ? "Not compared yet" : `${clock} the consortium's time`],
   ])));
 }
 

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import NoReturn, TypeVar
 
-from pydantic import ValidationError
+from pydantic import FiniteFloat, ValidationError
 
 from contracts.api.lifecycle import (
     Decision,
@@ -56,6 +56,7 @@ class _SiteRequest(LifecycleModel):
 class _NodeRequest(LifecycleModel):
     offers: Offers | None = None
     """None leaves the offers as they are."""
+    chain_unix_s: FiniteFloat | None = None
     confirm: Digest | None = None
     """A task for which the hospitals that are not ready must first confirm that."""
 
@@ -77,7 +78,7 @@ def serve_node(connection: ssl.SSLSocket, board: OfferBoard) -> None:
     try:
         request, file = _receive(connection, _NodeRequest)
         if request.offers is not None:
-            board.post(request.offers, file)
+            board.post(request.offers, file, request.chain_unix_s)
         if request.confirm is not None:
             board.wait_for_unready(request.confirm, 3 * REPORT_INTERVAL_S)
         _send(connection, board.read_reports())
@@ -85,14 +86,16 @@ def serve_node(connection: ssl.SSLSocket, board: OfferBoard) -> None:
         _log.warning("cannot take the node's offers: %s", error)
 
 
-def post_offers(admin_kit: Kit, offers: tuple[Offer, ...], file: bytes = b"") -> HospitalReports:
+def post_offers(
+    admin_kit: Kit, offers: tuple[Offer, ...], file: bytes, chain_unix_s: float
+) -> HospitalReports:
     """Give the network's server the node's offers and one of their files, and return the hospitals' reports.
 
     Raises:
         ConnectionFailedError: The server cannot be reached, or does not respond properly.
         InvalidInputError: The kit's files are unusable.
     """
-    return _ask_server(admin_kit, _NodeRequest(offers=offers), file)
+    return _ask_server(admin_kit, _NodeRequest(offers=offers, chain_unix_s=chain_unix_s), file)
 
 
 def query_decisions(admin_kit: Kit, spec_digest: str) -> dict[str, Decision]:

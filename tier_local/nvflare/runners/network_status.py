@@ -43,7 +43,9 @@ def get_network_status(network: Network) -> NetworkStatus:
     )
 
 
-def offer_tasks(network: Network, offers: Sequence[Offer], file: bytes) -> NetworkReports:
+def offer_tasks(
+    network: Network, offers: Sequence[Offer], file: bytes, chain_unix_s: float
+) -> NetworkReports:
     """Give the network's server the offers and one of their files, and return the hospitals' reports.
 
     An unreachable server raises nothing. Outside production, all sites are ready.
@@ -59,7 +61,7 @@ def offer_tasks(network: Network, offers: Sequence[Offer], file: bytes) -> Netwo
         )
     else:
         with suppress(ConnectionFailedError):
-            reports = post_offers(Kit.load(network.admin_kit), tuple(offers), file)
+            reports = post_offers(Kit.load(network.admin_kit), tuple(offers), file, chain_unix_s)
     return NetworkReports(
         sites=names,
         training_sites=tuple(site.name for site in network.training_sites),

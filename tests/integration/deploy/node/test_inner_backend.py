@@ -99,7 +99,7 @@ def test_queries_share_a_process_until_it_dies_or_the_settings_change(config: No
     with closing(NetworkQuery(config)) as query:
         assert query.status().sites == (SiteStatus(name="one"),)
         pid = find_worker(config)
-        assert query.offer([], b"file").training_sites == ("one",)
+        assert query.offer([], b"file", 0).training_sites == ("one",)
         assert find_worker(config) == pid
         os.kill(pid, signal.SIGKILL)
         assert query.status().sites == (SiteStatus(name="one"),)

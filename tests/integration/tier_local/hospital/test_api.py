@@ -23,6 +23,7 @@ from tests.support.task_specs import changed, task_spec
 from tests.support.waiting import until
 from tier_local.hospital.api import API
 from tier_local.hospital.hospital import Hospital
+from tier_local.hospital.resources import BudgetUse, Capacity, Resources
 from tier_local.site.offers import Inbox
 from tier_local.site.policy.approval import store_offered_task
 from tier_local.site.policy.consent import open_ledger
@@ -100,6 +101,13 @@ def test_a_tasks_name_selects_no_existing_records(home: Path) -> None:
     assert hospital.plan_grant(SPEC, None).dataset == "stays"
 
 
+@pytest.mark.parametrize(("spent", "warnings"), [(8, []), (9.5, ["low_privacy_budget"])])
+def test_a_nearly_spent_budget_is_a_warning(spent: float, warnings: list[str]) -> None:
+    free, epsilon = Capacity(free_bytes=1 << 40, total_bytes=1 << 40), BudgetUse(spent=spent, limit=10)
+    resources = Resources(disk=free, memory=free, gpus=[], epsilon=epsilon, clock_ahead_s=0)
+    assert resources.list_warnings() == warnings
+
+
 def test_status_and_metrics_cover_the_resources(
     client: TestClient, home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -108,6 +116,7 @@ def test_status_and_metrics_cover_the_resources(
     smi.chmod(0o755)
     monkeypatch.setenv("PATH", str(home))
     monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=1000, total=1 << 40))
+    monkeypatch.setattr("psutil.virtual_memory", lambda: SimpleNamespace(available=1000, total=1 << 34))
     Inbox(Hospital.load(file).settings.site_file(), lambda: 8200).update(
         OfferList(offers=(), now_unix_s=1000)
     )
@@ -115,7 +124,7 @@ def test_status_and_metrics_cover_the_resources(
     with lock_egress_log(home / "state") as log:
         TaskAccount(log, policy, policy.digest, settings).charge_attempt("train", 10, 1)
 
-    assert {"low_disk", "wrong_clock"} <= set(client.get("/v1/status").json()["warnings"])
+    assert {"low_disk", "low_memory", "wrong_clock"} <= set(client.get("/v1/status").json()["warnings"])
     metrics = dict(line.rsplit(" ", 1) for line in client.get("/metrics").text.splitlines())
     assert float(metrics["collegium_epsilon_spent"]) == client.get("/v1/privacy").json()["total"]["epsilon"]
     assert float(metrics["collegium_clock_ahead_seconds"]) == 7200
@@ -123,7 +132,7 @@ def test_status_and_metrics_cover_the_resources(
         name: float(metrics[f'collegium_free_bytes{{resource="{name}"}}'])
         for name in ("disk", "gpu0", "memory")
     }
-    assert (free["disk"], free["gpu0"], free["memory"] > 0) == (1000, 1 << 30, True)
+    assert (free["disk"], free["gpu0"], free["memory"]) == (1000, 1 << 30, 1000)
     assert "clock" not in TestClient(client.app).get("/readyz").text
 
     smi.unlink()

@@ -39,7 +39,7 @@ class Node:
             Decisions(self.config.file),
             replace(VIEW, approved=(self.config.address,)),
         )
-        self.chain, self.network = Mock(read=lambda *_: 1), NETWORK
+        self.chain, self.network = Mock(read=lambda *_: 1, clock_ahead_s=lambda: 0), NETWORK
         login = HubLogin(Mock(side_effect=SetupError("no hub")), Clock())
         self.tracker = TaskTracker(self.config, lambda: self.chain, login, lambda *_: self.network, Clock())
 
@@ -72,7 +72,7 @@ def test_a_signature_just_after_the_chain_was_read_is_no_refusal(node: Node) -> 
 
 def test_without_an_event_the_chain_is_read_only_after_a_failure_or_a_minute(tmp_path: Path) -> None:
     config, clock = Node(tmp_path).config, Mock(monotonic_s=lambda: 0, now_unix_s=lambda: 0)
-    chain, offer = Mock(read=Mock(return_value=0)), Mock(return_value=NETWORK)
+    chain, offer = Mock(read=Mock(return_value=0), clock_ahead_s=lambda: -7200), Mock(return_value=NETWORK)
     login = Mock(connect=lambda: Mock(task_templates=list))
     tracker = TaskTracker(config, lambda: chain, login, offer, clock)
 
@@ -83,6 +83,7 @@ def test_without_an_event_the_chain_is_read_only_after_a_failure_or_a_minute(tmp
 
     assert [count_reads(), count_reads(), count_reads(has_changed=True)] == [1, 0, 1]
     assert offer.call_count == 3, "the hospitals are asked every time"
+    assert offer.call_args.args[-1] == 7200, "and get the chain's time"
     clock.monotonic_s, chain.read.side_effect = lambda: 60, [ChainUnavailableError("down"), 0]
     assert [count_reads(), count_reads(), count_reads()] == [1, 1, 0]
 

@@ -22,7 +22,7 @@ from tier_local.learning.models.model_cache import model_path
 from tier_local.nvflare.provisioning.hospital import init_hospital, render_settings
 from tier_local.server.offer_board import MAX_NODE_SILENCE_S, OfferBoard
 from tier_local.site.final_models import FINAL_MODELS_FOLDER
-from tier_local.site.offers import MAX_SILENCE_S, MAX_TEMPLATES, Inbox
+from tier_local.site.offers import MAX_SILENCE_S, MAX_TEMPLATES, Inbox, InboxState
 from tier_local.site.policy import approval
 from tier_local.site.policy.egress import lock_egress_log
 from tier_local.site.policy.schema import read_policy
@@ -288,3 +288,11 @@ def test_a_file_that_is_not_the_offered_spec_is_not_stored(network: Network, fil
     network.inbox.update(OfferList(offers=(Offer(spec_digest=SPEC.digest, task=1),)))
     network.inbox.store_file(network.inbox.choose_missing_file(), file)
     assert (network.hospital.list_offers(), network.inbox.choose_missing_file()) == ([], None)
+
+
+def test_a_site_that_shares_its_servers_wrong_clock_learns_the_chains_time(tmp_path: Path) -> None:
+    (network := Network(tmp_path)).skew_s = 7200
+    network.board.post((), chain_unix_s=time.time())
+    network.exchange()
+    ahead_s = InboxState.read(network.hospital.settings.state_folder).clock_ahead_s
+    assert ahead_s == pytest.approx(7200, abs=5)
