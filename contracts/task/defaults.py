@@ -24,6 +24,9 @@ PRIVATE_RATE_FACTOR = 4.5
 MAX_DRAFTED_TOLERANCE_NATS = 0.4
 """At a `score_step` of 1, and in proportion below. A late reversed update scores little lower."""
 
+JSON_KEYS = ("data.json_schema",)
+"""The keys whose value is a JSON document of its own, and not a table of settings."""
+
 _SHORT_ROUND_STEPS, _SHORT_ROUND_TOLERANCE_NATS = 30, 0.056
 _LORA_METHODS = ("lora", "rslora", "dora")
 _MIN_INNER_STEPS = 10
@@ -47,18 +50,18 @@ def get_setting(settings: DraftSettings, path: str, default: Any = None) -> Any:
     return value
 
 
-def merge_settings(base: DraftSettings, changes: DraftSettings) -> dict[str, Any]:
+def merge_settings(base: DraftSettings, changes: DraftSettings, prefix: str = "") -> dict[str, Any]:
     """Return ``base`` with ``changes`` applied, table by table.
 
-    None removes a key. A JSON Schema is one value, and replaces an earlier one.
+    None removes a key, and `JSON_KEYS` are replaced whole. ``prefix`` is the tables' path, such as ``data.``.
     """
     merged = dict(base)
     for key, value in changes.items():
         if value is None:
             merged.pop(key, None)
-        elif isinstance(value, Mapping) and key != "json_schema":
+        elif isinstance(value, Mapping) and f"{prefix}{key}" not in JSON_KEYS:
             table = base[key] if isinstance(base.get(key), Mapping) else {}
-            merged[key] = merge_settings(table, value)
+            merged[key] = merge_settings(table, value, f"{prefix}{key}.")
         else:
             merged[key] = value
     return merged

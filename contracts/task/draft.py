@@ -19,6 +19,7 @@ from contracts.protocol.terms import DEFAULT_ROUNDS, Terms
 from contracts.sanitize import describe_validation_error
 from contracts.task.base_model import Source, parse_source
 from contracts.task.defaults import (
+    JSON_KEYS,
     DraftSettings,
     get_setting,
     merge_settings,
@@ -47,7 +48,6 @@ _DECIMALS = {
 }
 _OPTIONAL_KEYS = ("training.epochs", "training.micro_batch_size", "data.max_vote_examples")
 """TOML has no null, so ``false`` turns these recommendations off."""
-_SCHEMA_KEY = "data.json_schema"
 """May also be JSON in a string, which is how TOML holds a schema with a null."""
 # Two tensors, because aggregation in the `updates` space needs both LoRA factors.
 _PLACEHOLDER_TENSORS = [{"name": f"stand-in.lora_{x}.weight", "dtype": "F32", "shape": [1, 1]} for x in "AB"]
@@ -208,8 +208,9 @@ class Draft(BaseModel):
     def to_toml(self) -> str:
         """Format the draft as commented TOML."""
         settings = self.settings
-        if (schema := get_setting(settings, _SCHEMA_KEY)) and _has_null(schema):
-            _put(settings, _SCHEMA_KEY, json.dumps(schema, ensure_ascii=False))
+        for key in JSON_KEYS:
+            if (document := get_setting(settings, key)) and _has_null(document):
+                _put(settings, key, json.dumps(document, ensure_ascii=False))
         ordered = {key: settings[key] for key in (*_ORDER, *settings) if key in settings}
         notice = [f"# {self.notice}"] if self.notice else []
         return "\n".join([_HEADER, *notice, *_format_table(ordered, "")]) + "\n"
@@ -233,9 +234,10 @@ def _abbreviate(settings: DraftSettings) -> dict[str, Any]:
             _take(draft, old)
 
     # An invalid value stays where it is, so that the spec's validation reports it.
-    if isinstance(schema := get_setting(draft, _SCHEMA_KEY), str):
-        with suppress(ValueError, RecursionError):
-            _put(draft, _SCHEMA_KEY, json.loads(schema))
+    for key in JSON_KEYS:
+        if isinstance(document := get_setting(draft, key), str):
+            with suppress(ValueError, RecursionError):
+                _put(draft, key, json.loads(document))
     with suppress(ValidationError):
         rename("base_model.source", "model", lambda source: str(TypeAdapter(Source).validate_python(source)))
     rename("training.schedule.rounds", "rounds")

@@ -11,7 +11,7 @@ import typer
 
 from collegium.common.cli.output import CommandGroup, CommandResult, print_status
 from contracts.protocol.terms import parse_term_assignments
-from contracts.task.defaults import get_setting
+from contracts.task.defaults import JSON_KEYS, get_setting
 from contracts.task.proposal import get_proposal_format
 from deploy.consortium import simulation
 from tier_local.cli.common import CacheOption, MappingOption, TaskArgument, translate_local_errors
@@ -196,8 +196,8 @@ def _parse_settings(assignments: Mapping[str, str]) -> dict[str, Any]:
     for key, text in assignments.items():
         if outer := next((each for each in assignments if key.startswith(f"{each}.")), None):
             raise InvalidInputError(f"--set: {key} is part of {outer}; set only one of them")
-        if key.startswith("data.json_schema."):
-            raise InvalidInputError(f"--set: {key} is part of one value; set all of data.json_schema")
+        if whole := next((each for each in JSON_KEYS if key.startswith(f"{each}.")), None):
+            raise InvalidInputError(f"--set: {key} is part of one value; set all of {whole}")
         try:
             (value,) = tomllib.loads(f"value = {text}").values()
         except ValueError:
