@@ -106,7 +106,14 @@ SUITES: Mapping[str, Sequence[Batch]] = {
         Batch(
             ("gpu",),
             5,
-            ("tier_local/common/devices.py", "tier_local/learning/training", "tier_local/learning/models"),
+            (
+                "tier_local/common/devices.py",
+                "tier_local/hospital/gpu_check.py",
+                "tier_local/learning/kinds/language",
+                "tier_local/learning/models",
+                "tier_local/learning/training",
+                "tier_local/site/gpu_trial.py",
+            ),
             shares_fixtures=False,
         )
     ],

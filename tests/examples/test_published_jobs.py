@@ -45,7 +45,7 @@ def test_a_job_prints_five_scores_and_its_cost(file: Path, tmp_path: Path) -> No
     assert rows.keys() == {"base", "federated"}
     *scores, average = map(float, rows["federated"].split(" | "))
     assert (len(scores), average) == (4, pytest.approx(sum(scores) / 4, abs=0.01))
-    assert "MiB" in text
+    assert float(re.findall(r"([\d.]+) MiB", text)[0]) > 0
 
 
 @pytest.mark.parametrize("job", sorted(file.stem for file in FOLDER.glob("*.toml")))

@@ -1,5 +1,6 @@
 """`collegium gpu-check` passes on a sound GPU, and fails on a faulty one."""
 
+import re
 import socket
 from collections.abc import Callable
 from itertools import islice
@@ -32,6 +33,7 @@ def test_the_report_has_every_check_and_names_no_host(model: Path, tmp_path: Pat
     assert result.exit_code == 0, result.output
     report = (tmp_path / "report.md").read_text()
     assert all(f"| {name} | ok |" in report for name in ["sandbox", *CHECKS])
+    assert re.search(r"[1-9][\d,]* tokens per second", report)
     assert socket.gethostname() not in report.split()
     assert str(tmp_path.parent) not in report
 

@@ -9,13 +9,14 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, get_args
 
+from pydantic import BaseModel, PositiveInt, ValidationError
 from rich.filesize import decimal
 
 from contracts.adapter.manifest import Manifest, Tensors
 from contracts.errors import ProtocolError
 from contracts.protocol.messages import MAX_PROPOSERS
 from contracts.protocol.terms import DEFAULT_ROUNDS
-from contracts.sanitize import sanitize_line
+from contracts.sanitize import describe_validation_error, sanitize_line
 from contracts.task import TaskSpec
 from contracts.task.adapter import Ia3, Lora
 from contracts.task.base_model import Precision
@@ -30,7 +31,7 @@ from contracts.task.defaults import (
     merge_settings,
 )
 from contracts.task.draft import WAIVER_NOTICE, Draft
-from contracts.task.privacy import DEFAULT_DELTA
+from contracts.task.privacy import DEFAULT_DELTA, TargetDelta, TargetEpsilon
 from contracts.task.probes import NO_SCORES_NOTICE
 from contracts.task.proposal import get_proposal_format
 from contracts.task.spec import PLACEHOLDER_NAME
@@ -197,6 +198,7 @@ def draft(
                 raise InvalidInputError("--start-from supplies the dictionary, so omit --dictionary")
             entries, groups = layout.get("dictionary", {}), _get_subgroups(start) | groups
     is_default = private is None and epsilon is None
+    _require_valid_numbers(rounds, epsilon, delta)
     epsilon = _choose_epsilon(private, epsilon, delta)
     if epsilon and model and not (kind or blocks or config):
         # Noise would drown the gradients of a larger adapter.
@@ -314,6 +316,20 @@ def draft(
     task = _plan_validation(task, patients, len(sites), warn)
     _report(task, warn)
     return task
+
+
+class _Numbers(BaseModel):
+    rounds: PositiveInt
+    epsilon: TargetEpsilon | None
+    delta: TargetDelta | None
+
+
+def _require_valid_numbers(rounds: int, epsilon: float | None, delta: float | None) -> None:
+    """Check these before the base model's download, and not only with the finished spec."""
+    try:
+        _Numbers(rounds=rounds, epsilon=epsilon, delta=delta)
+    except ValidationError as error:
+        raise InvalidInputError(describe_validation_error(error)) from error
 
 
 def _choose_epsilon(private: bool | None, epsilon: float | None, delta: float | None) -> float | None:

@@ -15,6 +15,7 @@ from typing import Any, Literal
 
 import numpy as np
 from pydantic import PositiveInt
+from transformers import PreTrainedTokenizerFast
 
 from contracts.spec_model import SpecModel
 from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData, get_json_schema
@@ -213,7 +214,7 @@ def suggest_settings(request: DraftRequest) -> DraftSettings:
     resolve_auto_class(config := load_config(model))
     preset = select_preset(count_parameters(model))
     settings = {
-        **(_fit_records(request, model) if request.files else _assume_chats(model)),
+        **(_fit_records(request, model) if request.files else _assume_chats(model, request.warn)),
         "columns": request.columns,
         "base_model": {"precision": "nf4" if is_quantized(config) else preset.precision},
         "training": {
@@ -309,16 +310,25 @@ def _adapt_top_blocks(model: Path, count: int) -> DraftSettings:
     }
 
 
-def _assume_chats(model: Path) -> DraftSettings:
+def _assume_chats(model: Path, warn: Callable[[str], None]) -> DraftSettings:
     data = {
         "kind": "chat",
         "max_tokens": min(_TEMPLATE_TOKENS, get_context_length(model) or _TEMPLATE_TOKENS),
     }
+    tokenizer = load_tokenizer(model)
     try:
-        Encoder(load_tokenizer(model), _ANY_CHAT).encode_untruncated(_PROBE)
-    except InvalidInputError:
+        Encoder(tokenizer, _ANY_CHAT).encode_untruncated(_PROBE)
+    except InvalidInputError as error:
         data["template"] = "plain"
+        _warn_of_unusable_template(tokenizer, error, warn)
     return {"hospital_size": _TEMPLATE_RECORDS, "data": data}
+
+
+def _warn_of_unusable_template(
+    tokenizer: PreTrainedTokenizerFast, error: InvalidInputError, warn: Callable[[str], None]
+) -> None:
+    if tokenizer.chat_template is not None:
+        warn(f'the draft sets data.template to "plain", because the model\'s own template failed: {error}')
 
 
 def _count_records(
@@ -355,6 +365,7 @@ def _fit_records(request: DraftRequest, model: Path) -> DraftSettings:
             raise InvalidInputError(f"the base model cannot learn the records' reasoning: {error}") from error
         plain = Encoder(tokenizer, data.model_copy(update={"template": "plain"}))
         sample = _sample_records(stats, plain, layouts)
+        _warn_of_unusable_template(tokenizer, error, request.warn)
     for warning in review_tokens(sample.inspections):
         request.warn(warning)
     for warning in _review_json(stats, data):

@@ -20,7 +20,7 @@ from tier_local.learning.kinds.language import generation
 
 
 def draft(folder: Path, rows: Any, **options: Any) -> collegium.Task:
-    options |= {"private": False, "one_row_per_person": True, "model_cache": folder / "cache"}
+    options = {"private": False, "one_row_per_person": True, "model_cache": folder / "cache"} | options
     collegium.draft(rows, save_base(folder / "base"), **options).save(folder / "task.toml")
     return collegium.Task.load(folder / "task.toml", folder / "cache")
 
@@ -259,3 +259,11 @@ def test_a_validation_and_its_report_have_each_field(tmp_path: Path) -> None:
         "Dose <mg>.recall",
     } <= run.validation.overall.metrics.keys()
     assert "of Dose &lt;mg&gt;" in (tmp_path / "run/study-report.html").read_text()
+
+
+@pytest.mark.slow
+def test_a_private_validation_spends_nothing_on_single_fields(tmp_path: Path) -> None:
+    rows = [{"input": f"Note {at}", "output": {"dose": at % 2}} for at in range(1200)]
+    run = collegium.simulate(draft(tmp_path, rows[:400], private=True, rounds=1), rows, out=tmp_path / "run")
+    assert run.validation is not None
+    assert {"valid_json", "f1", "dose.f1"} & run.validation.overall.metrics.keys() == {"valid_json", "f1"}

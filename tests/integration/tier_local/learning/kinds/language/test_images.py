@@ -24,6 +24,7 @@ from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.image_scale import store_image
 from tier_local.learning.data.pixels import Pixels
 from tier_local.learning.data.records import InvalidRecordError, RecordReader
+from tier_local.learning.kinds.export_check import ExportMismatchError
 from tier_local.learning.kinds.language.vision import load_processor
 from tier_local.learning.models.language_model import load_model_as_stored
 from tier_local.learning.training.learner import Learner
@@ -136,6 +137,47 @@ def test_a_consortium_trains_votes_validates_and_exports(tmp_path: Path, is_priv
         exec(code, served := {})  # type: ignore[var-annotated]
     (predicted,) = run.predict([{"scan": rows[1]["scan"], "question": "Your prompt"}])
     assert served["probabilities"][1] == pytest.approx(predicted["probability_yes"], abs=1e-3)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_private", [False, True])
+def test_a_consortium_learns_reports_on_images(tmp_path: Path, is_private: bool) -> None:
+    rows = build_rows(240, has_labels=False)
+    task = draft(tmp_path, rows[:80], private=is_private, rounds=1)
+    run = collegium.simulate(task, rows, out=tmp_path / "run", policy={"min_group_records": 1})
+    assert (task.spec.data.kind, run.validation is not None) == ("chat", True)
+    losses = {name: each["loss_nats"].value for name, each in run.evaluate(rows[:20]).models.items()}
+    assert losses["federated"] != losses["base"] if is_private else losses["federated"] < losses["base"]
+
+
+def test_an_export_that_would_serve_other_pixels_is_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def load_wrongly(*folders: Path) -> Any:
+        (processor := load_processor(*folders)).image_processor.image_mean = (5.0, 5.0, 5.0)
+        return processor
+
+    run = build_run(draft(tmp_path, build_rows(20)), tmp_path / "run")
+    run.export(tmp_path / "right", merged=True)
+    monkeypatch.setattr("tier_local.learning.kinds.language.export.load_processor", load_wrongly)
+    with pytest.raises(ExportMismatchError):
+        run.export(tmp_path / "wrong", merged=True)
+
+
+def test_the_memory_estimate_covers_the_towers_activations(tmp_path: Path) -> None:
+    task = draft(tmp_path, build_rows(20), "qwen3_vl")
+    # The tokens stay the same, so that only the tower's term can grow.
+    tasks = (task.update(data={"image": {"image_size": size}, "max_tokens": 128}) for size in (16, 512))
+    small, large = (each.load_kind().estimate_cost(each.spec)["step_memory_bytes"] for each in tasks)
+    assert large > max(small, 4 * 3 * 512**2)
+
+
+def test_texts_that_cannot_use_the_models_template_are_reported(tmp_path: Path) -> None:
+    rows, drafted = [{"input": f"Note {at}", "output": f"Summary {at}"} for at in range(12)], []
+    task = draft(tmp_path, rows, columns={}, warn=drafted.append)
+    assert task.spec.data.template == "plain"
+    assert any("data.template" in each for each in drafted)
+    assert "chat template" in str(task.check(rows))
 
 
 def test_a_folder_of_labelled_images_needs_no_prompt(tmp_path: Path) -> None:
