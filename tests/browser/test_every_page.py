@@ -3,10 +3,13 @@
 from collections.abc import Iterator
 
 import pytest
-from playwright.sync_api import Page
+from playwright.sync_api import Page, expect
 
-from tests.browser.chromium import NARROW, Showcase, Tabs, showcase, violations
-from tests.support.dashboard_showcase import MODEL, PAGES
+from deploy.consortium.deployed.ports import reserve_port
+from tests.browser.chromium import NARROW, WIDE, Showcase, Tabs, served, showcase, violations
+from tests.support.dashboard_scenario import Scenario, create_test_app, open_session
+from tests.support.dashboard_showcase import MODEL, PAGES, report_status
+from tests.support.orchestrator_rig import Network
 
 _UNFOCUSABLE = """() => [...document.querySelectorAll("a, button, input, select, textarea, summary")]
     .filter(each => each.checkVisibility())
@@ -46,6 +49,24 @@ def test_no_page_is_wider_than_a_phone(hub: Showcase, tabs: Tabs) -> None:
         page.evaluate("document.querySelectorAll('details').forEach(each => each.open = true)")
         found[shown.name] = page.evaluate(_OVERFLOWING)
     assert {name: each for name, each in found.items() if each} == {}
+
+
+@pytest.mark.parametrize("count", [2, 40])
+def test_the_map_shows_every_hospital(count: int, scenario: Scenario, tabs: Tabs) -> None:
+    app, networks = create_test_app(scenario), [Network(f"network {number}") for number in range(count)]
+    with scenario.batched():
+        for network in networks:
+            scenario.admit(network)
+    for number, network in enumerate(networks):
+        report_status(app.state.services, network.address, "not_connected" if number % 2 else None)
+    with served(app, port := reserve_port()):
+        (page := tabs.open(f"http://localhost:{port}", open_session(scenario, "admin"))).goto("/")
+        for viewport in (WIDE, NARROW):
+            page.set_viewport_size(viewport)
+            expect(page.locator("[data-network]:visible")).to_have_count(count)
+            expect(page.locator("[data-hospital]:visible")).to_have_count(2 * count)
+            expect(page.locator("[data-hospital][data-activity=offline]")).to_have_count(count // 2)
+            assert [*page.evaluate(_OVERFLOWING), *violations(page)] == []
 
 
 def test_a_compliance_report_prints_dark_on_light_without_the_navigation(hub: Showcase, tabs: Tabs) -> None:

@@ -289,6 +289,17 @@ def test_points_by_round_lead_to_their_transactions(scenario: Scenario, app: Fas
     )
 
 
+def test_all_networks_with_the_most_points_are_named(scenario: Scenario, app: FastAPI) -> None:
+    scenario.set_up_task()
+    scenario.play_round(POISONED)
+    (summary,) = re.findall(
+        r'data-summary="summary-ledger".*?</strong>', read(scenario, app, "/ledger"), re.DOTALL
+    )
+    assert [node for node, name in NAMES.items() if name in summary] == [AARE, CASSARATE], (
+        "the honest proposers"
+    )
+
+
 def pause(scenario: Scenario) -> None:
     scenario.execute(Pause(task=TASK))
 
