@@ -1,4 +1,4 @@
-"""`python -m tests.browser.pictures`: run `collegium demo`, and save the dashboard's pictures for the docs.
+"""`python -m tests.browser.pictures`: run `collegium demo`, and save the pictures for the docs.
 
 Options other than `--pictures` and `--out` go to the demo, as in `--profile tiny` or `--private`.
 """
@@ -15,11 +15,16 @@ from typing import Any
 
 from playwright.sync_api import Page, expect
 
+from collegium.common.machine.api.app import create_app
+from collegium.common.machine.api.store import ApiStore
+from collegium.common.machine.api.tokens import Scope, TokenRequest
+from deploy.consortium.deployed.ports import reserve_port
 from deploy.consortium.layout import RunLayout
 from tests.browser.actions import follow, press
-from tests.browser.chromium import Tabs, running_chromium
+from tests.browser.chromium import Tabs, running_chromium, served
 from tests.hostile.target import Target, read_until, wait_for_hub
 from tests.support.paths import REPOSITORY
+from tier_local.hospital.api import API
 
 COLLEGIUM = Path(sys.executable).with_name("collegium")
 VIEWPORT = {"width": 1440, "height": 960}
@@ -44,6 +49,7 @@ def take_pictures(folder: Path, run: Path, demo_options: list[str]) -> None:
             visit(target, lambda page: save_overview(page, folder))
             sys.stdout.write(output.result())
             visit(target, lambda page: save_results(page, folder))
+            save_review(target.layout, folder)
         finally:
             demo.terminate()
 
@@ -76,9 +82,27 @@ def save_overview(page: Page, folder: Path) -> None:
 
 def save_results(page: Page, folder: Path) -> None:
     follow(page, "Model card")
+    # Tall enough for the command that uses the model.
+    page.set_viewport_size(VIEWPORT | {"height": 1100})
     save(page, folder / "model.png")
+    page.set_viewport_size(VIEWPORT)
     page.goto("/ledger")
     save(page, folder / "ledger.png")
+
+
+def save_review(layout: RunLayout, folder: Path) -> None:
+    """Save the task's review in the console of the first hospital."""
+    file = min(layout.folder.glob("networks/*/*/hospital.toml"))
+    token = ApiStore(file).create_token(TokenRequest(name="data-protection", scope=Scope.REVIEW))
+    with served(create_app(API, file), port := reserve_port()), running_chromium() as browser:
+        tabs = Tabs(browser)
+        (page := tabs.open(f"http://localhost:{port}", viewport=VIEWPORT, device_scale_factor=2)).goto("/")
+        page.get_by_label("API token").fill(token.secret)
+        page.get_by_role("button", name="Sign in", exact=True).click()
+        page.locator("main table a").first.click()
+        expect(page.get_by_text("What leaves, and to whom")).to_be_visible()
+        save(page, folder / "review.png")
+        tabs.close()
 
 
 def save(page: Page, file: Path) -> None:

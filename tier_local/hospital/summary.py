@@ -78,13 +78,16 @@ class TaskSummary:
             return "Nothing that is computed from your records leaves the hospital."
         network = "your network's server"
         if "train" in self.uses and spec.training.workflow != "fedavg":
-            network += " and its other hospitals"
-        later = "the consortium and whoever audits it"
+            network = "your network's other hospitals and its server"
+        later = "the hub, the other networks and auditors"
         if self.policy.destinations:
             later += f" (or to {' or '.join(self.policy.destinations)}, which your policy permits)"
         noise = "with added noise" if privacy else "without noise"
         listed = ", and ".join(filter(None, (", ".join(results[:-1]), results[-1])))
-        return f"Your records stay here, but this goes {noise} to {network}, and on to {later}: {listed}."
+        return (
+            f"Your records stay here, but your site sends, {noise}, {listed} to {network}, which adds any "
+            f"other hospitals' results and passes them on to {later}."
+        )
 
     def _describe_protection(self) -> str:
         spec, grant = self.spec, self.grant

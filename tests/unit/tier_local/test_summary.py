@@ -73,5 +73,7 @@ def test_the_review_names_the_accuracy_of_votes_and_who_sees_the_status() -> Non
         assert ("auditors" in describe_status_sharing(policy)) == is_shared
 
 
-def test_what_leaves_is_said_briefly() -> None:
-    assert len(summarize(make_private(CHAT))[3].split()) < 45
+def test_what_leaves_names_its_recipients_briefly() -> None:
+    sentence = summarize(make_private(CHAT))[3]
+    assert all(recipient in sentence for recipient in ("server", "hub", "networks", "auditors"))
+    assert len(sentence.split()) < 60
