@@ -364,10 +364,8 @@ class Encoder(RecordEncoder[Example]):
     def _template_changes(self) -> tuple[str, ...]:
         """The adjustments by which `chat_template` renders an exchange differently from the base model's."""
         if self.chat_template is None:
-            is_joined = self.data.template == "plain" and not isinstance(self.data, TextData)
-            return (
-                ("it joins the messages as plain text",) if is_joined and self.tokenizer.chat_template else ()
-            )
+            is_replaced = self.tokenizer.chat_template and not isinstance(self.data, TextData)
+            return ("it is plain text, without roles or control tokens",) if is_replaced else ()
         turns = [_message("user", _PROBE), _message("assistant", _PROBE)]
 
         def render(template: str, **variables: bool) -> list[str]:

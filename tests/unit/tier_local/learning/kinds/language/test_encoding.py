@@ -196,6 +196,15 @@ def test_base_model_gets_plain_text_and_an_end_token(template: str, prompt: str)
     )
 
 
+@pytest.mark.parametrize("template", ["plain", "raw"])
+def test_an_unused_chat_template_is_a_reported_difference(template: str) -> None:
+    data, record = ChatData(kind="chat", max_tokens=99, template=template), chat_record("Why?", "So.")
+    for tokenizer, is_reported in ((make_tokenizer(), True), (make_tokenizer(None), False)):
+        encoder = Encoder(tokenizer, data)
+        inspection = encoder.inspect(record, encoder.encode_untruncated(record))
+        assert bool(inspection.template_changes) == is_reported
+
+
 def test_bos_token_is_added_if_the_tokenizer_needs_it_and_the_template_omits_it() -> None:
     tokenizer = make_tokenizer(bos_token="<s>", add_bos_token=True)
     begin = tokenizer.bos_token_id
