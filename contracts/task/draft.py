@@ -48,7 +48,6 @@ _DECIMALS = {
 }
 _OPTIONAL_KEYS = ("training.epochs", "training.micro_batch_size", "data.max_vote_examples")
 """TOML has no null, so ``false`` turns these recommendations off."""
-"""May also be JSON in a string, which is how TOML holds a schema with a null."""
 # Two tensors, because aggregation in the `updates` space needs both LoRA factors.
 _PLACEHOLDER_TENSORS = [{"name": f"stand-in.lora_{x}.weight", "dtype": "F32", "shape": [1, 1]} for x in "AB"]
 
@@ -208,6 +207,7 @@ class Draft(BaseModel):
     def to_toml(self) -> str:
         """Format the draft as commented TOML."""
         settings = self.settings
+        # TOML has no null, so a document with one is written as JSON in a string.
         for key in JSON_KEYS:
             if (document := get_setting(settings, key)) and _has_null(document):
                 _put(settings, key, json.dumps(document, ensure_ascii=False))
