@@ -13,9 +13,9 @@ CREATE TABLE audit_details (
 	text TEXT NOT NULL, 
 	PRIMARY KEY (digest)
 );
-INSERT INTO "audit_details" VALUES('0x84bdeb5ac8a7352268429e2ac0bdc9f89cd183345516a4f9a4ae503647b923b5','{"digest": "0x5a24778dd5b6c4a2081f5e3c06f82f5437bc016aff6b61bf85f1224ade3d80c4", "file": "a file", "register": true, "dataset": "stays", "revoke_others": true}');
+INSERT INTO "audit_details" VALUES('0xe0b9180704245202f887cf152caee4e2b1487a16885bd37491f43c1cc34c2b23','{"digest": "0x0de9a96c76c99ea98e07775aa81b76b1e027865f9c45d25dcb051ad14854d729", "file": "a file", "register": true, "dataset": "stays", "revoke_others": true}');
 INSERT INTO "audit_details" VALUES('0xb7c0f458df5f62bb0f34591f888395cede5ef919fdab5d3431fc39c649958874','{"dataset": "stays", "revoked": [], "extended": []}');
-INSERT INTO "audit_details" VALUES('0xff22ad0343e406b0cc72e272c75ddb207ad1363eb4691521784c3498989104eb','{"name": "stays", "disclosure_digest": "0xe159b1ca49d9a3d3bb73ee8572ecbe55c4b9b3678cb5e098c4970fda5e8c986b"}');
+INSERT INTO "audit_details" VALUES('0xde76fab4a0867c368b0d4dbd1e00e42b2028a993b1f7edbd29e12b7487dbd0ab','{"name": "stays", "disclosure_digest": "0x8ee4bf40670607c18d6fac25c900598f847a84c89a183db696b7165920cc2663"}');
 CREATE TABLE audit_log (
 	number BIGINT NOT NULL, 
 	time_unix_s BIGINT NOT NULL, 
@@ -34,10 +34,10 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1799150559,'uid 0','host','submit records for task 0x5a24778dd5b6c4a2081f5e3c06f82f5437bc016aff6b61bf85f1224ade3d80c4',NULL,NULL,NULL,'started',NULL,'b9f3181fb9d84371abc4711a2e731cec','0x84bdeb5ac8a7352268429e2ac0bdc9f89cd183345516a4f9a4ae503647b923b5','0x0000000000000000000000000000000000000000000000000000000000000000','0x39b3590768e35a2fe7a4f0f999380483d5ca613c0a0b3fa94e45e5d8958e12aa');
-INSERT INTO "audit_log" VALUES(2,1799150560,'uid 0','host','submit records for task 0x5a24778dd5b6c4a2081f5e3c06f82f5437bc016aff6b61bf85f1224ade3d80c4',NULL,NULL,NULL,'done',NULL,'b335a20d18c6498499af476d08a09c98','0xb7c0f458df5f62bb0f34591f888395cede5ef919fdab5d3431fc39c649958874','0x39b3590768e35a2fe7a4f0f999380483d5ca613c0a0b3fa94e45e5d8958e12aa','0xdfaab6c8c65cf52b6ffc680f435451fce8d01e5d7b4c4fa2439820512138fffb');
-INSERT INTO "audit_log" VALUES(3,1799150565,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'started',NULL,'6fb719d5f3d54a6ea6d6a68e48302583','0xff22ad0343e406b0cc72e272c75ddb207ad1363eb4691521784c3498989104eb','0xdfaab6c8c65cf52b6ffc680f435451fce8d01e5d7b4c4fa2439820512138fffb','0x63670e94fcc797b64e39dcc3fb68795b8cee42fdfe8db50baf36dd2744435dcb');
-INSERT INTO "audit_log" VALUES(4,1799150565,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'done',NULL,'7a25f7ca613344e7bbdf03d1de567516',NULL,'0x63670e94fcc797b64e39dcc3fb68795b8cee42fdfe8db50baf36dd2744435dcb','0x68c1cda84b9b7aa3badd84912192cae92e504f7c9cd5223a2ca23b55935b3de9');
+INSERT INTO "audit_log" VALUES(1,1799392402,'uid 0','host','submit records for task 0x0de9a96c76c99ea98e07775aa81b76b1e027865f9c45d25dcb051ad14854d729',NULL,NULL,NULL,'started',NULL,'31c32f5ed20b40f698f685223078661c','0xe0b9180704245202f887cf152caee4e2b1487a16885bd37491f43c1cc34c2b23','0x0000000000000000000000000000000000000000000000000000000000000000','0x710c637ab74c3dd0fe8de5265d0451a1d7ce612acb074a246c5c8c8f1f168517');
+INSERT INTO "audit_log" VALUES(2,1799392402,'uid 0','host','submit records for task 0x0de9a96c76c99ea98e07775aa81b76b1e027865f9c45d25dcb051ad14854d729',NULL,NULL,NULL,'done',NULL,'cb083a1813c7479380656c420b26bcab','0xb7c0f458df5f62bb0f34591f888395cede5ef919fdab5d3431fc39c649958874','0x710c637ab74c3dd0fe8de5265d0451a1d7ce612acb074a246c5c8c8f1f168517','0x8d7d8b2c56dfbe7243010bfbb1be94148a70e2d2f38d5129d6e4424ab01db517');
+INSERT INTO "audit_log" VALUES(3,1799392403,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'started',NULL,'4ea91ca3253d46da954b9ace17d386d9','0xde76fab4a0867c368b0d4dbd1e00e42b2028a993b1f7edbd29e12b7487dbd0ab','0x8d7d8b2c56dfbe7243010bfbb1be94148a70e2d2f38d5129d6e4424ab01db517','0x819bd5752035529d9d1bd8b91b6455e29357269956e9d8c3e289cf9c0a7a141b');
+INSERT INTO "audit_log" VALUES(4,1799392403,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'done',NULL,'d994e42817ff4759a2b6da2c57b6ad54',NULL,'0x819bd5752035529d9d1bd8b91b6455e29357269956e9d8c3e289cf9c0a7a141b','0x58e608b97714d621585f1c16a4fd6291b1630f711def7471c778093d01cbeae6');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -56,10 +56,10 @@ CREATE TABLE sent_notices (
 	day BIGINT NOT NULL, 
 	PRIMARY KEY (digest)
 );
-CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
 CREATE INDEX ix_audit_log_principal ON audit_log (principal);
-CREATE INDEX ix_audit_log_task ON audit_log (task);
 CREATE INDEX ix_audit_log_node ON audit_log (node);
+CREATE INDEX ix_audit_log_task ON audit_log (task);
+CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
 CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
 CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
 DELETE FROM "sqlite_sequence";

@@ -32,9 +32,9 @@ CREATE TABLE api_tokens (
 	issuers JSON NOT NULL, 
 	UNIQUE (secret_hash)
 );
-INSERT INTO "api_tokens" VALUES(1799150494,'the hub',NULL,1,'0f1633a3409effddbb9a3c64d14fa1916b4a3e5c22102a63d5629c122abae25f','first admin','admin',NULL,NULL,1806926494,'[]');
-INSERT INTO "api_tokens" VALUES(1799150494,'the hub',NULL,2,'3311adda4fc99cbf981deec718a4ae01de671301e9d8cddb68fe7c48a039a00f','first auditor','auditor',NULL,NULL,1806926494,'[]');
-INSERT INTO "api_tokens" VALUES(1799150494,'the hub',NULL,3,'412a090dbe2243fd8f26b688498e34beea60601b8bcf76bcdb8ae9d0308fae46','coordinator','coordinator',NULL,NULL,1806926494,'[]');
+INSERT INTO "api_tokens" VALUES(1799392385,'the hub',NULL,1,'381ebe19006d31de2e2831def292771f23d615c82de9b3f1d5b331350888ce22','first admin','admin',NULL,NULL,1807168385,'[]');
+INSERT INTO "api_tokens" VALUES(1799392386,'the hub',NULL,2,'b425c784904974df964acbaf115cbb25a7bea5b1fb18d45601498e28c7277b8b','first auditor','auditor',NULL,NULL,1807168386,'[]');
+INSERT INTO "api_tokens" VALUES(1799392386,'the hub',NULL,3,'a6e861a6c491ec5a1dcb75b6658b3f1bd3e1eb8c550820ddfe3d955f48d63c01','coordinator','coordinator',NULL,NULL,1807168386,'[]');
 CREATE TABLE audit_check (
 	begun_unix_s BIGINT NOT NULL, 
 	checked_rows BIGINT NOT NULL, 
@@ -72,11 +72,11 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1799150494,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'0ed6eac27abe4b4b91d90d3bbca1b7b2',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0xd87f0f65f2d0c122a250ed479753450f7c6b45887dcf7c9bab96b17e85db0699');
-INSERT INTO "audit_log" VALUES(2,1799150494,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'37f5eb5d6000420c838678ca30abf3c5',NULL,'0xd87f0f65f2d0c122a250ed479753450f7c6b45887dcf7c9bab96b17e85db0699','0x468c384b7715daf49571f34391facd14d99b8524e5bb2e3a30cce6b5ca803407');
-INSERT INTO "audit_log" VALUES(3,1799150494,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'51a19150cc6142b6a0002891f57b3be3',NULL,'0x468c384b7715daf49571f34391facd14d99b8524e5bb2e3a30cce6b5ca803407','0x065f214cc39bfc278d3dcdec8ce760671699a08524519debe56324358d8ec066');
-INSERT INTO "audit_log" VALUES(4,1799150494,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'436b9f5066a24ce8871c7d0a8c67e8d0',NULL,'0x065f214cc39bfc278d3dcdec8ce760671699a08524519debe56324358d8ec066','0xd6d3f37d87e0de4b541e108556ab4a0c869259d9f81d3d47b1440d404d5e8233');
-INSERT INTO "audit_log" VALUES(5,1799150496,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'84baacd5209b404fa1ddfcf668dd9951',NULL,'0xd6d3f37d87e0de4b541e108556ab4a0c869259d9f81d3d47b1440d404d5e8233','0x63e2b1d4d68bdef633e456019f4bf189d24ae944f4dc12559c994b6102ea5b0a');
+INSERT INTO "audit_log" VALUES(1,1799392385,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'6af9ef1a55cc4b4693b091c6087c5705',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0xb8547f9e6b9df9bb5d8231da232605e80a716a5e5b061c17646ffe2cb1c22658');
+INSERT INTO "audit_log" VALUES(2,1799392385,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'f7d62be9605a470887a0409836f099f9',NULL,'0xb8547f9e6b9df9bb5d8231da232605e80a716a5e5b061c17646ffe2cb1c22658','0x7de2f7394ff1599b507640f908801d8a7c280e61723b7604fa414f6b5ce6f9dc');
+INSERT INTO "audit_log" VALUES(3,1799392386,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'dbc1220b786847efb3e715c67fce0bf2',NULL,'0x7de2f7394ff1599b507640f908801d8a7c280e61723b7604fa414f6b5ce6f9dc','0x313012946601bad3eacd0d82fb3d8acbf3394e0cee0bed0fc47e210711fef542');
+INSERT INTO "audit_log" VALUES(4,1799392386,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'46027e85ecd54f28bbe2c0bcab0e75b1',NULL,'0x313012946601bad3eacd0d82fb3d8acbf3394e0cee0bed0fc47e210711fef542','0xc54b2a7feca65434a6152c2e384bf86e198fdf1c37e7a6efcb4259ff0d48f54a');
+INSERT INTO "audit_log" VALUES(5,1799392386,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'44aa21da8a1d489a9071704e0a53594d',NULL,'0xc54b2a7feca65434a6152c2e384bf86e198fdf1c37e7a6efcb4259ff0d48f54a','0xfa61a54e94cd1c4565532534fcf29ccd92a2c46236825f567160f573ed02a583');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -90,14 +90,14 @@ CREATE TABLE chain_blocks (
 	hash VARCHAR(66) NOT NULL, 
 	PRIMARY KEY (number)
 );
-INSERT INTO "chain_blocks" VALUES(1,'0xfb6a6b37fbb576f5334c52d4a8469274934b04a115bd47537f66371f2578e4ed');
-INSERT INTO "chain_blocks" VALUES(2,'0xbcee59c88e1903629ad40cee05d4a23c119b3015812f63fed0fdbf0882b7cddf');
-INSERT INTO "chain_blocks" VALUES(3,'0xd3d84a396bc64273827294b8423f1be31ce31894afb671936dde6ef4e704c9be');
-INSERT INTO "chain_blocks" VALUES(4,'0xc0f4cbf92f976f5803fee2de4e59651d1d0956d9b8fef9c68a23a144220915f6');
-INSERT INTO "chain_blocks" VALUES(5,'0x605c6042e9145f5712284f2841d9987008980243f47e8ab21c77eeadf5287f4e');
-INSERT INTO "chain_blocks" VALUES(6,'0x74ca436c4a69dddf32e01e3a8769d525f2f1be842f92affc5d08dcbf62d2719e');
-INSERT INTO "chain_blocks" VALUES(7,'0x2d80d5ccb50f1c5a2a3ec7ff3ae5f4b293816017446ebc0256bfb7f819b04618');
-INSERT INTO "chain_blocks" VALUES(8,'0x5c750dcb6aac35648c3bcc5415eed3570af1cb2aad572601089cffe5403760e2');
+INSERT INTO "chain_blocks" VALUES(1,'0x897043dfc847a39ab10e60a6cc5406364af4cab6e9f244517e837f9d42b22f66');
+INSERT INTO "chain_blocks" VALUES(2,'0x40b6f86f62053cc58e3056d0d824a56bf58b6fd76596028439ce982103373fec');
+INSERT INTO "chain_blocks" VALUES(3,'0xca226afad6723954d1b68be4fd2e30c1880b8877ff9a353067d2b974d59d50bc');
+INSERT INTO "chain_blocks" VALUES(4,'0xfc7ce22195cee61e614a041653e4a4abd23c8472564249a5063c5d59a0c77508');
+INSERT INTO "chain_blocks" VALUES(5,'0x87b7096f1842443dd0d695ac8b5c6b9f19555dfcbf97c40bd3c3869722d0e3a4');
+INSERT INTO "chain_blocks" VALUES(6,'0xb71f18931a8be346f64e125c19551f377118cd9e7588fcac56763f1a9111b2cd');
+INSERT INTO "chain_blocks" VALUES(7,'0xc4618cce88dfaba42c9dd054de3460b35fd37eeffea28c0ad43f9fead29ed37f');
+INSERT INTO "chain_blocks" VALUES(8,'0xbed39ee1d2192e936e2361f31f3abb88d985d222cab901565dec6d8e61209a96');
 CREATE TABLE chain_cursor (
 	id BIGINT NOT NULL, 
 	number BIGINT NOT NULL, 
@@ -107,7 +107,7 @@ CREATE TABLE chain_cursor (
 	final_number BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-INSERT INTO "chain_cursor" VALUES(1,8,'0x5c750dcb6aac35648c3bcc5415eed3570af1cb2aad572601089cffe5403760e2','0x2d80d5ccb50f1c5a2a3ec7ff3ae5f4b293816017446ebc0256bfb7f819b04618',1799150496,8);
+INSERT INTO "chain_cursor" VALUES(1,8,'0xbed39ee1d2192e936e2361f31f3abb88d985d222cab901565dec6d8e61209a96','0xc4618cce88dfaba42c9dd054de3460b35fd37eeffea28c0ad43f9fead29ed37f',1799392386,8);
 CREATE TABLE chain_documents (
 	kind VARCHAR(20) NOT NULL, 
 	"key" VARCHAR(100) NOT NULL, 
@@ -117,7 +117,7 @@ CREATE TABLE chain_documents (
 	PRIMARY KEY (kind, "key", block)
 );
 INSERT INTO "chain_documents" VALUES('council','',1,2,'{"changed_block":1,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":null,"pay_weights_percent":{}}');
-INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":"0xd53844567aa74d60cd02a29602b1fC57AAd1b27f","pay_weights_percent":{}}');
+INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":"0x6CAc8500b2cae79b8bf9387A4d22a7dEd1ba6B7F","pay_weights_percent":{}}');
 CREATE TABLE chain_labels (
 	label VARCHAR(20) NOT NULL, 
 	value VARCHAR(100) NOT NULL, 
@@ -191,8 +191,8 @@ CREATE TABLE event_stream (
 	node VARCHAR(42), 
 	facts JSON NOT NULL
 );
-INSERT INTO "event_stream" VALUES(1,1799150497,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
-INSERT INTO "event_stream" VALUES(2,1799150497,'council.helper_named',NULL,NULL,NULL,'{"helper": "0xd53844567aa74d60cd02a29602b1fC57AAd1b27f"}');
+INSERT INTO "event_stream" VALUES(1,1799392387,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
+INSERT INTO "event_stream" VALUES(2,1799392387,'council.helper_named',NULL,NULL,NULL,'{"helper": "0x6CAc8500b2cae79b8bf9387A4d22a7dEd1ba6B7F"}');
 CREATE TABLE flower_runs (
 	id INTEGER NOT NULL, 
 	task BIGINT NOT NULL, 
@@ -440,23 +440,23 @@ CREATE TABLE worker_lease (
 	expires_unix_s BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
 CREATE INDEX ix_audit_log_principal ON audit_log (principal);
-CREATE INDEX ix_audit_log_task ON audit_log (task);
 CREATE INDEX ix_audit_log_node ON audit_log (node);
+CREATE INDEX ix_audit_log_task ON audit_log (task);
+CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
 CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
 CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
 CREATE INDEX ix_grants_token ON grants (token);
-CREATE UNIQUE INDEX ix_chain_documents_current ON chain_documents (kind, "key") WHERE replaced_block IS NULL;
 CREATE INDEX ix_chain_documents_replaced ON chain_documents (replaced_block) WHERE replaced_block IS NOT NULL;
+CREATE UNIQUE INDEX ix_chain_documents_current ON chain_documents (kind, "key") WHERE replaced_block IS NULL;
 CREATE INDEX ix_chain_documents_block ON chain_documents (block);
 CREATE INDEX ix_chain_labels_key ON chain_labels (label, "key");
 CREATE INDEX ix_chain_labels_block ON chain_labels (block);
+CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
+CREATE INDEX ix_outbox_status ON outbox (status);
 CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
 CREATE INDEX ix_outbox_round ON outbox (task, round);
-CREATE INDEX ix_outbox_status ON outbox (status);
 CREATE INDEX ix_outbox_block_number ON outbox (block_number);
-CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
 CREATE INDEX ix_transactions_slot ON transactions (sender, nonce);
 CREATE INDEX ix_event_stream_round ON event_stream (task, round);
 CREATE INDEX ix_enrolments_node ON enrolments (node);
@@ -464,8 +464,8 @@ CREATE INDEX ix_withdrawals_node ON withdrawals (node);
 CREATE INDEX ix_idempotency_keys_account ON idempotency_keys (account);
 CREATE INDEX ix_idempotency_keys_claimed_unix_s ON idempotency_keys (claimed_unix_s);
 CREATE INDEX ix_flower_runs_round ON flower_runs (task, round);
-CREATE INDEX ix_sessions_token ON sessions (token);
 CREATE INDEX ix_sessions_user ON sessions (user);
+CREATE INDEX ix_sessions_token ON sessions (token);
 CREATE INDEX ix_passkeys_user ON passkeys (user);
 DELETE FROM "sqlite_sequence";
 INSERT INTO "sqlite_sequence" VALUES('api_tokens',3);

@@ -16,7 +16,7 @@ CREATE TABLE failures (
     failed_at TEXT NOT NULL,
     PRIMARY KEY (task, round, stage)
 ) WITHOUT ROWID;
-INSERT INTO "failures" VALUES(1,1,'train','too_late','the phase had ended','2027-01-05T12:01:38.063Z');
+INSERT INTO "failures" VALUES(1,1,'train','too_late','the phase had ended','2027-01-08T07:13:07.255Z');
 CREATE TABLE refused_bundles (
     digest TEXT PRIMARY KEY,
     messages INTEGER NOT NULL,
