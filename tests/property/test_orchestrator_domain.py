@@ -1,7 +1,7 @@
 """Property tests for the hub's projection, reconciler and outbox under arbitrary event histories."""
 
 from dataclasses import replace
-from itertools import pairwise
+from itertools import groupby, pairwise
 from typing import Any
 
 import pytest
@@ -65,7 +65,7 @@ scores = st.integers(min_value=-8_000_000, max_value=8_000_000)
 
 
 class History(RuleBasedStateMachine):
-    """State machine that generates valid event histories; consecutive events may share a block."""
+    """State machine that generates valid event histories; each block is one transaction of two events."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -77,7 +77,7 @@ class History(RuleBasedStateMachine):
     def emit(self, event: ContractEvent) -> None:
         """Append an event to the log, and to the ledger."""
         block, index = divmod(len(self.log), 2)
-        self.log.append((IndexedEvent(event, block, DIGEST, DIGEST, index), block * BLOCK_S))
+        self.log.append((IndexedEvent(event, block, DIGEST, f"0x{block:064x}", index), block * BLOCK_S))
         self.ledger.apply(*self.log[-1])
 
     @property
@@ -267,11 +267,12 @@ class History(RuleBasedStateMachine):
             )
 
     def teardown(self) -> None:
-        """Check that reloading the ledger from stored state before each event gives the same versions."""
+        """Check that reloading the ledger before each block, as the indexer may, gives the same versions."""
         versions: list[Projected] = []
-        for entry in self.log:
+        for _, entries in groupby(self.log, lambda entry: entry[0].block_number):
             ledger = make_ledger(*versions)
-            ledger.apply(*entry)
+            for entry in entries:
+                ledger.apply(*entry)
             versions += ledger.versions
         assert versions == self.ledger.versions
 
