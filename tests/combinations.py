@@ -9,26 +9,21 @@ processor, so compare two commits on one machine:
 
 import argparse
 import json
-import random
 import sys
 import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
-
-import pytest
 
 from contracts.digests import sha256_digest
 from contracts.task.base_model import FolderSource
 from deploy.demo import random_llama
 from tests.support import kind_data
 from tests.support.local_policies import with_privacy
+from tests.support.seeded_noise import seed_noise
 from tests.support.simulated_network import TABLE, SimulatedNetwork
 from tier_local.learning.models import model_cache
-from tier_local.privacy import noise
 from tier_local.privacy.keys import Identity
 from tier_local.site.policy.egress import EgressEvent, read_rows
 
@@ -100,7 +95,7 @@ COMBINATIONS = [
 def run_combination(name: str, folder: Path) -> dict[str, Any]:
     """Train and vote once; return the spec's and adapter's digests, the vote and each site's egress log."""
     network = _create_network(name, folder)
-    with _reproducible_sites():
+    with seed_noise(0):
         network.train()
         vote = network.evaluate(trained=network.trained).losses_nats if network.spec.has_scores else {}
     return {
@@ -138,16 +133,6 @@ def _create_network(name: str, folder: Path) -> SimulatedNetwork:
         secure_aggregation={"min_sites": 3} if "masked" in features else None,
     )
     return network
-
-
-@contextmanager
-def _reproducible_sites() -> Iterator[None]:
-    """Seed the privacy noise, for which the product has no seed on purpose."""
-    generator = random.Random(0)
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(noise, "os", SimpleNamespace(urandom=generator.randbytes))
-        patch.setattr(noise, "secrets", SimpleNamespace(SystemRandom=lambda: generator))
-        yield
 
 
 def _list_egress(state_folder: Path) -> Iterator[str]:

@@ -5,6 +5,7 @@ import os
 import ssl
 import tempfile
 from collections.abc import Collection, Generator, Iterator
+from contextlib import nullcontext
 from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -25,8 +26,12 @@ if TYPE_CHECKING:
     from tests.support.postgresql_pool import DatabasePool
     from tests.support.s3 import S3Server
 
+_IS_DEEP = os.environ.get("COLLEGIUM_DEEP") == "1"
+
 # Disable Hypothesis's time limits: on a busy machine any example can be slow.
-settings.register_profile("collegium", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.register_profile(
+    "collegium", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=not _IS_DEEP
+)
 settings.load_profile("collegium")
 
 KINDS = ("sqlite", "postgresql")
@@ -75,6 +80,18 @@ def _cached_ssl_contexts() -> Iterator[None]:
 
 
 @pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    """Seed the privacy noise by the test's name, so that a statistical test never fails by chance.
+
+    Unlike a fixture, this also covers the fixtures of a wider scope that the test sets up.
+    """
+    from tests.support.seeded_noise import seed_noise
+
+    with nullcontext() if _IS_DEEP else seed_noise(item.nodeid):
+        return (yield)
+
+
+@pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """Turn skips into failures if `COLLEGIUM_NO_SKIPS` is set, as it is in CI."""
     report = yield
@@ -97,12 +114,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Deselect the tests of other batches, and the repetitions on a second database."""
-    cases, is_deep = {item.nodeid for item in items}, os.environ.get("COLLEGIUM_DEEP") == "1"
+    cases = {item.nodeid for item in items}
     left_out = {
         item
         for item in items
         if config.getoption("batch") not in (None, _assign_batch(item))
-        or (not is_deep and _is_repetition(item, cases))
+        or (not _IS_DEEP and _is_repetition(item, cases))
     }
     config.hook.pytest_deselected(items=list(left_out))
     items[:] = [item for item in items if item not in left_out]
