@@ -130,6 +130,25 @@ class SiteRefusalError(InnerRoundError):
         self.rule = rule
 
 
+class InputErrors(list[InvalidInputError]):
+    """Collects the faults of an input, so that the user learns of them all at once."""
+
+    @contextmanager
+    def collect(self) -> Iterator[None]:
+        """Keep an `InvalidInputError` of the block, and go on after it."""
+        try:
+            yield
+        except InvalidInputError as error:
+            self.append(error)
+
+    def raise_if_any(self) -> None:
+        """Raise the only error as it is, or several as one."""
+        if len(self) > 1:
+            raise InvalidInputError(".\nAlso, ".join(map(str, self)))
+        if self:
+            raise self[0]
+
+
 def check_deadline(deadline_unix_s: float) -> None:
     """Raise `DeadlineExceededError` if a job's deadline has passed."""
     if time.time() >= deadline_unix_s:

@@ -21,7 +21,7 @@ from contracts.task.data import ModuleData
 from contracts.task.defaults import get_setting
 from contracts.task.dictionary import MAX_GROUPS
 from contracts.task.tags import get_tags
-from tier_local.common.errors import InvalidInputError
+from tier_local.common.errors import InputErrors, InvalidInputError
 from tier_local.learning.data.cells import (
     MISSING_CATEGORIES,
     are_whole_numbers,
@@ -54,7 +54,7 @@ from tier_local.learning.data.identifier_columns import (
     require_known_patients,
 )
 from tier_local.learning.data.image_scale import IMAGE_KINDS, propose_scale
-from tier_local.learning.data.layout import SITE_COLUMNS, Header
+from tier_local.learning.data.layout import SITE_COLUMNS, Header, Layout
 from tier_local.learning.data.records import InvalidRecordError
 from tier_local.learning.data.row_files import RowFile
 from tier_local.learning.data.tables import PooledTable
@@ -118,10 +118,9 @@ class Sample:
         named, header = request.columns, Header(request.files[0])
         self.columns = {role: name for role, name in named.items() if role not in ("inputs", *TARGET_ROLES)}
         self.section = dict(request.settings["data"])
+        self.section |= _select_columns(header, request, inputs, targets)
         if get_tags(self.section["kind"]).has_censoring:
-            self.section["event"] = _find_event(header, self.columns.pop("event", "event"))
-            named = {**named, "event": self.section["event"]}
-        self.section |= _select_columns(header, named, inputs, targets)
+            self.columns.pop("event", None)
         self.rejected, self._labels, self._whole_labels = Counter[str](), Tally[str](), Tally[str]()
         described = get_setting(self.section, "options.features")
         self._described = set(described if isinstance(described, Mapping) else ())
@@ -452,9 +451,41 @@ def _collect_readings(layouts: Mapping[RowFile, FieldLayout], names: Sequence[st
 
 
 def _select_columns(
-    header: Header, named: Mapping[str, str], inputs: Sequence[str] | None, targets: Sequence[str]
+    header: Header, request: DraftRequest, inputs: Sequence[str] | None, targets: Sequence[str]
 ) -> dict[str, Any]:
-    """Return a new task's `inputs` and `target`, from the user's names or else those of `DraftDefaults`."""
+    """Return a new task's `inputs`, `target` and any `event`, by the user's names or `DraftDefaults`.
+
+    Raises:
+        InvalidInputError: Columns are missing. The error names them all.
+    """
+    named, kind = request.columns, request.settings["data"]["kind"]
+    errors, outcomes = InputErrors(), dict[str, str]()
+    with errors.collect():
+        outcomes["target"] = _find_target(header, named, targets)
+    if get_tags(kind).has_censoring:
+        with errors.collect():
+            outcomes["event"] = _find_event(header, named.get("event", "event"))
+    if "inputs" in named:
+        chosen = [name.strip() for name in named["inputs"].split(",")]
+    elif inputs is None:
+        roles = {*outcomes.values(), *(header.find([name]) for name in named.values())}
+        roles.update(() if "patient" in named else header.list_patient_columns()[:1])
+        chosen = [name for name in header.names if name not in roles]
+    elif not (chosen := list(filter(None, [header.find(inputs)]))) and inputs:
+        message = f"there is no column {' or '.join(inputs)} to read; name it with --column inputs=NAME"
+        errors.append(InvalidInputError(message))
+    # The layout finds the patients, also in DICOM files, but only once it has the other columns.
+    if errors and kind not in IMAGE_KINDS and not (named.get("patient") or header.list_patient_columns()):
+        with errors.collect():
+            layouts = {request.files[0]: Layout({})}
+            require_known_patients(layouts, one_row_per_person=request.one_row_per_person)
+    errors.raise_if_any()
+    if inputs is None:
+        chosen = [column for name in chosen for column in _expand_vector(header, name)]
+    return {"inputs": chosen, **outcomes}
+
+
+def _find_target(header: Header, named: Mapping[str, str], targets: Sequence[str]) -> str:
     if len(given := [named[role] for role in TARGET_ROLES if role in named]) > 1:
         raise InvalidInputError("name the column to predict once: as the target or as the label")
     if (target := header.find(given or targets)) is None:
@@ -464,17 +495,7 @@ def _select_columns(
         raise InvalidInputError(
             f"the target {target!r} identifies people ({reason}); if it does not, rename it"
         )
-    if "inputs" in named:
-        chosen = [name.strip() for name in named["inputs"].split(",")]
-    elif inputs is None:
-        roles = {target, *(header.find([name]) for name in named.values())}
-        roles.update(() if "patient" in named else header.list_patient_columns()[:1])
-        chosen = [name for name in header.names if name not in roles]
-    else:
-        chosen = list(filter(None, [header.find(inputs)]))
-    if inputs is None:
-        chosen = [column for name in chosen for column in _expand_vector(header, name)]
-    return {"inputs": chosen, "target": target}
+    return target
 
 
 def _find_event(header: Header, name: str) -> str:

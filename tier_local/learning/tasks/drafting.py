@@ -43,7 +43,7 @@ from contracts.validation.precision import (
     describe_precision,
     estimate_precision,
 )
-from tier_local.common.errors import InvalidInputError, as_invalid_input
+from tier_local.common.errors import InputErrors, InvalidInputError, as_invalid_input
 from tier_local.common.files import DEFAULT_CACHE
 from tier_local.extras.flockit import FlockitConfig
 from tier_local.learning.data.cells import match_label, parse_category
@@ -229,8 +229,6 @@ def draft(
     cache, named = Path(model_cache), _name_columns({**(columns or {}), **roles})
     files, site = _separate_sites(open_tables(data), named.pop("site", None), named, warn)
     probe_files = None if probes is None else open_tables(probes)
-    if public_texts and not Path(public_texts).is_file():
-        raise InvalidInputError(f"--public-texts: {public_texts} is not a file")
     installed = _install(Path(plugin), cache, warn) if plugin else None
     packaged = None
     if script:
@@ -276,9 +274,14 @@ def draft(
     with as_invalid_input(ProtocolError):
         if installed:
             installed.wheel.require(kind or DEFAULT_KIND, trainer)
+        # Before the download, which can take an hour.
+        errors = InputErrors()
+        if public_texts and not Path(public_texts).is_file():
+            errors.append(InvalidInputError(f"--public-texts: {public_texts} is not a file"))
         if model and is_builtin_kind(kind or DEFAULT_KIND):
-            # Before the download, which can take an hour.
-            import_kind(kind or DEFAULT_KIND, None).require_data(request)
+            with errors.collect():
+                import_kind(kind or DEFAULT_KIND, None).require_data(request)
+        errors.raise_if_any()
         source, folder = models.fetch_for_draft(str(model), cache) if model else (None, None)
         if start is not None:
             # A PEFT folder's settings can depend on the base model's weights.

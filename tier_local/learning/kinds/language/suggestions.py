@@ -7,8 +7,7 @@ length.
 
 import re
 from collections import Counter
-from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Hashable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal
@@ -21,7 +20,7 @@ from contracts.spec_model import SpecModel
 from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData, get_json_schema
 from contracts.task.defaults import DraftSettings, get_setting, merge_settings
 from contracts.task.images import MAX_IMAGE_SIZE, ImageSettings
-from tier_local.common.errors import InvalidInputError
+from tier_local.common.errors import InputErrors, InvalidInputError
 from tier_local.learning.data.cells import merge_spellings, normalize_label
 from tier_local.learning.data.disclosure import (
     MIN_PATIENTS,
@@ -236,36 +235,23 @@ def suggest_settings(request: DraftRequest) -> DraftSettings:
 
 def require_data(request: DraftRequest) -> None:
     """Raise `InvalidInputError` with all faults of the files and the options that need no base model."""
-    layouts, problems = _detect_layouts(request)
+    layouts, errors = _detect_layouts(request)
     options = dict(request.settings["data"].get("options", {}))
     stats, rejected = _count_records(layouts)
     if layouts:
-        with _collect_error(problems):
+        with errors.collect():
             require_enough_patients(len(stats.records), rejected)
     if stats.records and "image" in stats.roles:
-        with _collect_error(problems):
+        with errors.collect():
             next(_decode_images(stats))
     if stats.records and get_setting(request.settings, "data.system"):
-        with _collect_error(problems):
+        with errors.collect():
             _require_system_is_used(stats, request.warn)
     if "image" in stats.roles or not layouts:
         options = {key: value for key, value in options.items() if key not in ImageSettings.model_fields}
-    with _collect_error(problems):
+    with errors.collect():
         parse_options(_Options, options)
-    _raise_all(problems)
-
-
-def _raise_all(problems: Sequence[str]) -> None:
-    if problems:
-        raise InvalidInputError(".\nAlso, ".join(problems))
-
-
-@contextmanager
-def _collect_error(problems: list[str]) -> Iterator[None]:
-    try:
-        yield
-    except InvalidInputError as error:
-        problems.append(str(error))
+    errors.raise_if_any()
 
 
 def _require_system_is_used(stats: _DatasetStats, warn: Callable[[str], None]) -> None:
@@ -278,9 +264,9 @@ def _require_system_is_used(stats: _DatasetStats, warn: Callable[[str], None]) -
         warn(f"{own} of {counts.total()} records keep their own system message instead of --system")
 
 
-def _detect_layouts(request: DraftRequest) -> tuple[dict[RowFile, ConversationLayout], list[str]]:
+def _detect_layouts(request: DraftRequest) -> tuple[dict[RowFile, ConversationLayout], InputErrors]:
     """Return the roles of the files' columns, unless a file lacks some, and all that a draft misses."""
-    layouts, known, problems = {}, dict[RowFile, Layout](), []
+    layouts, known, errors = {}, dict[RowFile, Layout](), InputErrors()
     for file in request.files:
         try:
             known[file] = layouts[file] = ConversationLayout.detect(file, request.columns)
@@ -288,14 +274,13 @@ def _detect_layouts(request: DraftRequest) -> tuple[dict[RowFile, ConversationLa
             header = Header(file)
             # The first line of a file without a header is a record.
             are_names = all(_COLUMN_NAME.fullmatch(name) for name in header.names)
-            problems.append(
-                f"{error}. Its columns are {', '.join(header.names)}" if are_names else str(error)
-            )
+            listed = InvalidInputError(f"{error}. Its columns are {', '.join(header.names)}")
+            errors.append(listed if are_names else error)
             patient = request.columns.get("patient") or header.find(PATIENT_COLUMNS)
             known[file] = Layout({"patient": (patient,)} if patient else {})
-    with _collect_error(problems):
+    with errors.collect():
         require_known_patients(known, one_row_per_person=request.one_row_per_person)
-    return layouts if len(layouts) == len(known) else {}, problems
+    return layouts if len(layouts) == len(known) else {}, errors
 
 
 def _adapt_top_blocks(model: Path, count: int) -> DraftSettings:
@@ -347,8 +332,8 @@ def _count_records(
 
 def _fit_records(request: DraftRequest, model: Path) -> DraftSettings:
     tokenizer = load_tokenizer(model)
-    layouts, problems = _detect_layouts(request)
-    _raise_all(problems)
+    layouts, errors = _detect_layouts(request)
+    errors.raise_if_any()
     stats, rejected = _count_records(layouts)
     require_enough_patients(len(stats.records), rejected)
     options = dict(request.settings["data"].get("options", {}))

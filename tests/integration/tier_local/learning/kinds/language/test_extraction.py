@@ -199,10 +199,23 @@ def test_null_is_a_completion_only_if_the_schema_allows_it(tmp_path: Path) -> No
     assert list_completions(task, rows) == ['{"n":0}', "null"]
 
 
-def test_a_draft_names_all_that_is_missing_before_it_fetches_a_model(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("options", "hints"),
+    [
+        ({}, ["Frage, Antwort"]),
+        ({"public_texts": "absent.txt"}, ["Frage, Antwort", "absent.txt"]),
+        ({"kind": "text-classification", "private": False}, ["target=", "inputs="]),
+        ({"kind": "tabular-survival", "model": None}, ["target=", "event="]),
+    ],
+)
+def test_a_draft_names_all_that_is_missing_before_it_fetches_a_model(
+    tmp_path: Path, options: dict[str, Any], hints: list[str]
+) -> None:
     rows = [{"Frage": f"Why {at}?", "Antwort": "So."} for at in range(12)]
-    with pytest.raises(InvalidInputError, match=r"(?s)Frage, Antwort.*--one-row-per-person"):
-        collegium.draft(rows, "nobody/no-such-model", model_cache=tmp_path)
+    arguments: dict[str, Any] = {"model": "nobody/no-such-model", "model_cache": tmp_path}
+    with pytest.raises(InvalidInputError) as refused:
+        collegium.draft(rows, **arguments | options)
+    assert [hint for hint in (*hints, "--one-row-per-person") if hint not in str(refused.value)] == []
 
 
 @pytest.mark.parametrize(
