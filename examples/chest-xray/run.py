@@ -9,7 +9,7 @@ from examples.common.datasets import Row, read_rows, sample
 from examples.common.experiment import Comparison, Options, Result, run_experiment
 
 HERE = Path(__file__).resolve().parent
-TRAINING_IMAGES, TEST_IMAGES = 300, 200
+TRAINING_IMAGES = 300
 LABELS = ("normal", "pneumonia")
 
 
@@ -34,7 +34,7 @@ def run(options: Options) -> Iterator[Result]:
     """Teach SmolVLM to recognize pneumonia, among three networks."""
     if options.data:
         train = sample(read_part(options.data, "train"), TRAINING_IMAGES)
-        test = sample(read_part(options.data, "test"), TEST_IMAGES)
+        test = read_part(options.data, "test")
     else:
         train, test = list(map(generate_image, range(18))), list(map(generate_image, range(18, 22)))
     task = options.load_task(HERE / "task.toml")
