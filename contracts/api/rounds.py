@@ -159,7 +159,7 @@ class RoundResponse(ResponseModel):
 
     `sealed` lists all nodes that submitted a sealed proposal, and `proposals` the opened ones. `gas` is the
     hub's gas use by transaction kind, and `seconds` the duration of each phase. A final round has its model's
-    `voter_metric`, the median of the voters' reports, if the task has probe records or reports accuracy.
+    `voter_metric`, the median of the voters' reports, if the task has probe records or is a classifier.
     """
 
     final: bool

@@ -247,12 +247,16 @@ class TaskSpec(SpecModel):
         return self.privacy is None and self.probes is None
 
     @property
-    def reports_accuracy(self) -> bool:
-        """Whether voters also count the held-out records that a round's aggregate classifies correctly.
+    def heldout_metric(self) -> Literal["accuracy", "auroc"] | None:
+        """The metric of a classifier that voters also measure on their held-out records, for the curve.
 
-        Two labels are judged by the AUROC, which does not follow from such counts.
+        No hospital reports how many events it has, so an AUROC's interval needs the task's label shares.
         """
-        return self.votes_on_patients and len(self.data.labels or ()) > 2
+        if not (self.votes_on_patients and self.data.labels):
+            return None
+        if len(self.data.labels) > 2:
+            return "accuracy"
+        return "auroc" if isinstance(self.data.stratum_weights, dict) else None
 
     @property
     def has_scores(self) -> bool:

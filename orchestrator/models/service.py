@@ -127,7 +127,7 @@ def build_model_card(
         ),
         networks=networks,
         voter_metric=unit[AggregateRepository].load_voter_metrics(state.task).get(state.round)
-        if spec.probes or spec.reports_accuracy
+        if spec.probes or spec.heldout_metric
         else None,
         privacy=None
         if spec.privacy is None

@@ -4,6 +4,8 @@ from collections.abc import Sequence
 
 from contracts.aggregation.weights import MIN_SITE_CAP, cap_weights
 from contracts.api.rounds import VoterMetric
+from contracts.task import TaskSpec
+from contracts.task.data import get_label_shares
 from contracts.validation.estimates import wilson
 from tier_local.learning.training.scoring import StratumSums
 
@@ -27,18 +29,22 @@ def sum_votes(sums: Sequence[StratumSums]) -> StratumSums:
     """Add up the sites' loss sums for one adapter, each with its capped weight."""
     records = [each.records for each in sums]
     capped = [
-        each.clip_accuracy().scale(factor)
+        each.clip_metric().scale(factor)
         for each, factor in zip(sums, compute_vote_scales(records), strict=True)
     ]
     return restore_record_count(StratumSums.total(capped), records)
 
 
-def compute_accuracy(total: StratumSums) -> VoterMetric | None:
-    """Return the accuracy in a result of `sum_votes`, with Wilson's interval; None if nobody measured it."""
-    if (records := total.classified_records) < 1:
+def compute_heldout_metric(spec: TaskSpec, total: StratumSums) -> VoterMetric | None:
+    """Return the task's `heldout_metric` in a result of `sum_votes`; None if nobody measured it.
+
+    The interval is Wilson's. An AUROC is at least as precise as a proportion of the records with the rarer
+    label (Birnbaum and Klose, Ann. Math. Statist. 28, 1957), so it gets the interval of that many.
+    """
+    if (name := spec.heldout_metric) is None or (records := total.classified_records) < 1:
         return None
+    mean = total.correct_records / records
+    trials = records * min(get_label_shares(spec.data) or ()) if name == "auroc" else records
     # Further digits would only serve as a fingerprint.
-    value, low, high = (
-        round(each, 3) for each in (total.correct_records / records, *wilson(total.correct_records, records))
-    )
-    return VoterMetric(name="accuracy", source="heldout", value=value, low=low, high=high)
+    value, low, high = (round(each, 3) for each in (mean, *wilson(mean * trials, trials)))
+    return VoterMetric(name=name, source="heldout", value=value, low=low, high=high)

@@ -14,7 +14,7 @@ from contracts.digests import sha256_digest
 from contracts.job import PARENT, Job
 from contracts.sanitize import sanitize_excerpt
 from contracts.task.recipe import find_aggregate
-from tier_local.aggregation.votes import compute_accuracy, sum_votes
+from tier_local.aggregation.votes import compute_heldout_metric, sum_votes
 from tier_local.common.errors import PROCESS_KILLED_MESSAGE, JobFailedError
 from tier_local.common.files import mmap_chunks
 from tier_local.common.network import Roster
@@ -174,10 +174,10 @@ def _aggregate_votes(job: Job, sums: Sequence[VoteSums]) -> Outcome:
     totals = {name: sum_votes([each[name] for each in sums]) for name in sorted(sums[0])}
     min_records = spec.data.min_stratum_records
     losses = {name: total.loss_nats(min_records, spec.data.loss_weights) for name, total in totals.items()}
-    metric = compute_accuracy(totals[aggregate]) if aggregate and spec.reports_accuracy else None
+    metric = compute_heldout_metric(spec, totals[aggregate]) if aggregate else None
     return Outcome(
         records=totals[PARENT].records,
         strata=totals[PARENT].count_strata(min_records),
         losses_nats={name: finite_or_none(loss) for name, loss in losses.items()},
-        voter_metric=metric.with_initial(compute_accuracy(totals[PARENT])) if metric else None,
+        voter_metric=metric.with_initial(compute_heldout_metric(spec, totals[PARENT])) if metric else None,
     )

@@ -51,7 +51,7 @@ from tier_local.site.statistics import bin_records
 from tier_local.site.swarm import SwarmRound, build_keyring, create_swarm_key
 from tier_local.site.trainer import Trainer
 from tier_local.site.validation import score_records
-from tier_local.site.votes import add_accuracy, compute_probe_metric, load_probes, sum_losses
+from tier_local.site.votes import add_heldout_metric, compute_probe_metric, load_probes, sum_losses
 from tier_local.site.weights import require_first_parent, require_known_weights
 from tier_local.transfers import FileTransport
 
@@ -225,9 +225,9 @@ class _Handlers:
                 }
                 if metric := metrics[name]:
                     metric = metric.with_initial(metrics.get(PARENT))
-            elif permit.spec.reports_accuracy:
+            elif permit.spec.heldout_metric:
                 for key, each in measured.items():
-                    sums[key] = add_accuracy(sums[key], model, each, dataset.examples, progress)
+                    sums[key] = add_heldout_metric(sums[key], model, each, dataset.examples, progress)
         model.log_incidents(permit.site)
         if probes is not None:
             return results.ProbeVote(sums, metric)

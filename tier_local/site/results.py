@@ -241,8 +241,8 @@ def _describe_file(kind: PayloadKind, chunks: Iterable[Buffer]) -> Payload:
 
 def _format_sums(sums: StratumSums) -> dict[str, list[str]]:
     # Canonical JSON cannot represent NaN or integers above 2^53, so use strings.
-    accuracy = {"accuracy": [str(sums.correct_records), str(sums.classified_records)]}
-    return (accuracy if sums.classified_records else {}) | {
+    metric = {"metric": [str(sums.correct_records), str(sums.classified_records)]}
+    return (metric if sums.classified_records else {}) | {
         "loss_sums": [repr(float(value)) for value in sums.loss_sums],
         "record_counts": [str(int(value)) for value in sums.record_counts],
         "pooled": [repr(sums.pooled_loss_sum), str(sums.pooled_records)],

@@ -2,19 +2,21 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from statistics import fmean
 
 from contracts.adapter.manifest import Tensors
 from contracts.api.rounds import VoterMetric
 from contracts.digests import sha256_digest
-from contracts.task.data import get_strata
+from contracts.task.data import get_strata, predicts_risk
 from contracts.task.probes import Probes
 from contracts.validation.results import CohortResult
+from contracts.validation.risks import RiskTable
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.records import InvalidRecordError, RecordReader
 from tier_local.learning.training.error_boundary import ErrorBoundary
 from tier_local.learning.training.label_offsets import compute_offsets, with_offsets
 from tier_local.learning.training.scoring import StratumSums
-from tier_local.learning.training.task_model import AnyExample, ProgressCallback
+from tier_local.learning.training.task_model import LOG_ODDS, AnyExample, ProgressCallback
 from tier_local.messages import FileReference
 from tier_local.site.model import SiteModel
 from tier_local.site.permit import Permit, TaskPermit
@@ -44,23 +46,31 @@ def sum_losses(
     return model.learner.evaluate(adapters, adjusted, progress, is_pooled)
 
 
-def add_accuracy(
+def add_heldout_metric(
     sums: StratumSums,
     model: SiteModel,
     adapter: Tensors,
     examples: Sequence[AnyExample],
     progress: ProgressCallback,
 ) -> StratumSums:
-    """Add to an adapter's loss sums how many of the same examples it classifies correctly.
+    """Add to a classifier's loss sums its accuracy on the same examples, or with two labels its AUROC.
 
     As in a validation, it gets no label offsets, which would flatter it at a hospital with few labels.
     """
     assert model.learner is not None
-    if not examples or "accuracy" not in model.kind.list_scores():
+    is_risk = predicts_risk(model.kind.data)
+    if not examples or not (is_risk or "accuracy" in model.kind.list_scores()):
         return sums
     results = model.learner.score(adapter, examples, lambda _, total: progress(total, total), False)
-    correct = sum(min(max(0, each.get("accuracy", 0)), 1) for each in results)
-    return replace(sums, classified_records=len(examples), correct_records=round(correct))
+    if is_risk:
+        log_odds = [each.get(LOG_ODDS, 0) for each in results]
+        table = RiskTable.from_records(log_odds, [each.stratum == 1 for each in examples])
+        if not 0 < table.events < table.records:
+            return sums
+        mean = table.compute_discrimination()["auroc"].value
+    else:
+        mean = fmean(min(max(0, each.get("accuracy", 0)), 1) for each in results)
+    return replace(sums, classified_records=len(examples), correct_records=round(mean * len(examples)))
 
 
 def load_probes(permit: Permit, model: SiteModel, probes: Probes, file: FileReference | None) -> SiteDataset:

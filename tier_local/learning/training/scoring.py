@@ -56,8 +56,8 @@ class StratumSums:
         record_counts: Number of records, `(S,)`. Counts are fractional only after `scale`.
         pooled_loss_sum: Sum of the clipped losses of the pooled records.
         pooled_records: Number of pooled records.
-        classified_records: All records if the adapter's accuracy was measured, and otherwise 0.
-        correct_records: Those of them that got the right label. Neither count enters a loss.
+        classified_records: All records if the task's `heldout_metric` was measured, and otherwise 0.
+        correct_records: That metric times those records. Neither count enters a loss.
     """
 
     loss_sums: NDArray[np.float64]
@@ -130,8 +130,8 @@ class StratumSums:
         )
         return all(0 <= total <= MAX_LOSS_NATS * count for total, count in cells)
 
-    def clip_accuracy(self) -> Self:
-        """Return a copy whose accuracy lies between 0 and 1, and weighs no more than the losses' records."""
+    def clip_metric(self) -> Self:
+        """Return a copy whose metric lies between 0 and 1, and weighs no more than the losses' records."""
         classified = min(max(0, self.classified_records), self._total_count)
         return replace(
             self, classified_records=classified, correct_records=min(max(0, self.correct_records), classified)

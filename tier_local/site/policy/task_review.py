@@ -130,10 +130,11 @@ def _describe_votes(spec: TaskSpec) -> str:
     text = f"on {records} held-out records; your network's server gets the sum of their losses"
     if spec.data.loss_weights == "equal":
         text += f" in up to {len(get_strata(spec.data))} strata and a pool"
-    if spec.reports_accuracy:
+    if spec.heldout_metric:
+        metric = "AUROC" if spec.heldout_metric == "auroc" else "accuracy"
         text += (
-            ", and how many of them the initial and each round's model classify correctly. The hub gets your "
-            "network's accuracy, and shows the median over the networks"
+            f", and the {metric} of the initial and each round's model on them. The hub gets your network's "
+            f"{metric}, and shows the median over the networks"
         )
     return text
 
