@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from collegium.common.system.checks import Check
 
 _REFUSAL_STATUSES = (401, 403, 409, 412)
-_NOTEBOOK_REFRESH_S = 0.1
+_NOTEBOOK_REFRESH_S, _LOG_INTERVAL_S = 0.1, 60
 
 Item = TypeVar("Item", bound="BaseModel")
 ErrorTranslator = Callable[[], AbstractContextManager[None]]
@@ -121,7 +121,7 @@ def exit_with_checks(checks: "Iterable[Check]", as_json: bool) -> NoReturn:
 
 @contextmanager
 def progress_bars() -> Iterator[Callable[[str, int, int], None]]:
-    """Show progress bars in a notebook, or on stderr if it is a terminal.
+    """Show progress bars in a notebook or on stderr. If that is no terminal, print one line a minute.
 
     Yields:
         A function `update(label, completed, total)`; in a terminal, each label gets its own bar.
@@ -134,7 +134,10 @@ def progress_bars() -> Iterator[Callable[[str, int, int], None]]:
         with _notebook_bar() as show:
             yield show
         return
-    with Progress(console=console, transient=True, disable=not console.is_terminal) as bars:
+    if not console.is_terminal:
+        yield _build_progress_log()
+        return
+    with Progress(console=console, transient=True) as bars:
         task_ids: dict[str, TaskID] = {}
 
         def update(label: str, completed: int, total: int) -> None:
@@ -143,6 +146,18 @@ def progress_bars() -> Iterator[Callable[[str, int, int], None]]:
             bars.update(task_ids[label], completed=completed, total=total)
 
         yield update
+
+
+def _build_progress_log() -> Callable[[str, int, int], None]:
+    due_s = time.monotonic() + _LOG_INTERVAL_S
+
+    def update(label: str, completed: int, total: int) -> None:
+        nonlocal due_s
+        if time.monotonic() >= due_s:
+            due_s = time.monotonic() + _LOG_INTERVAL_S
+            print_status(f"{label}: {completed:,} of {total:,}")
+
+    return update
 
 
 @contextmanager
