@@ -63,6 +63,7 @@ CHAT = Case("chat", PRODUCTS, random_llama.write).change(data={"max_tokens": 32}
 CHOICES = Case(
     "choices", [row | {"completion": "AB"[n % 2]} for n, row in enumerate(PRODUCTS)], CHAT.save_base
 )
+SCANS = Case("choices", test_images.build_rows(ROWS), partial(test_images.save_vision_model, "idefics3"))
 TABLE = Case("tabular-classification", kind_data.make_table(ROWS))
 ENCODERS = {
     kind: Case(kind, kind_data.make_sentences(ROWS), kind_data.save_tiny_encoder)
@@ -79,6 +80,7 @@ CASES = {
         adapter={"trainable_token_indices": [256]}, aggregation={"space": "factors"}
     ),
     "choices-cached-activations": CHOICES.change(adapter={"layers_to_transform": [3]}),
+    "choices-images-private": SCANS.with_privacy(),
     "text": Case("text", [{"text": f"note {n} {n * n}"} for n in range(ROWS)], CHAT.save_base),
     "table": TABLE,
     "table-private": TABLE.with_privacy(),
@@ -123,7 +125,8 @@ def draft(case: Case, folder: Path) -> collegium.Task:
     task = collegium.draft(
         case.rows,
         case.save_base and folder / "base",
-        kind=None if case.save_base is CHAT.save_base else case.kind,
+        kind=None if case.kind in ("chat", "choices", "text") else case.kind,
+        columns={"image": "scan"} if case.rows is SCANS.rows else None,
         rounds=1,
         one_row_per_person=case.rows[0].keys().isdisjoint({"patient_id", "subject"}),
         private=case.is_private,

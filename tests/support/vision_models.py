@@ -12,8 +12,8 @@ from PIL import Image
 
 from tests.support.chat_tokenizer import make_tokenizer
 
-FAMILIES = ("gemma3", "qwen2_5_vl", "qwen3_vl", "idefics3")
-"""SmolVLM has the architecture `idefics3`, and MedGemma `gemma3`."""
+FAMILIES = ("gemma3", "qwen2_5_vl", "qwen3_vl", "idefics3", "smolvlm")
+"""SmolVLM has the architecture `idefics3`, SmolVLM2 `smolvlm`, and MedGemma `gemma3`."""
 _LAYERS = {"hidden_size": 32, "intermediate_size": 48, "num_hidden_layers": 2, "num_attention_heads": 2}
 _SIGLIP = _LAYERS | {"image_size": 16, "patch_size": 4}
 _QWEN_TOKENS = ("<|vision_start|>", "<|image_pad|>", "<|vision_end|>", "<|video_pad|>")
@@ -61,9 +61,10 @@ def save_vision_model(family: str, folder: Path) -> Path:
             "mm_tokens_per_image": 4,
             "image_token_index": ids["<image_soft_token>"],
         }
-    elif family == "idefics3":
+    elif family in ("idefics3", "smolvlm"):
         marker, options = "<image>", {"image_seq_len": 4}
-        pixels = transformers.Idefics3ImageProcessorPil(
+        name = "SmolVLM" if family == "smolvlm" else "Idefics3"
+        pixels = getattr(transformers, f"{name}ImageProcessorPil")(
             size={"longest_edge": 32}, max_image_size={"longest_edge": 16}
         )
         config = {
@@ -108,6 +109,7 @@ def save_vision_model(family: str, folder: Path) -> Path:
 def build_processor(config: Any, *parts: Any, **options: Any) -> Any:
     """Build a model's stock processor, except for videos, which would need torchvision."""
     stock = transformers.PROCESSOR_MAPPING[type(config)]
+    stock = transformers.Idefics3Processor if config.model_type == "smolvlm" else stock
     attributes = staticmethod(lambda: ["image_processor", "tokenizer"])
     return type(stock.__name__, (stock,), {"get_attributes": attributes})(*parts, **options)
 

@@ -46,13 +46,15 @@ _WRAP_TEXTS = (
 
 def load_processor(model_folder: Path, folder: Path | None = None) -> Any:
     """Load a model's processor, or its copy in another folder. Raises `InvalidInputError` if it has none."""
+    from transformers import Idefics3Config
     from transformers.models.auto.processing_auto import PROCESSOR_MAPPING
 
     config = load_config(model_folder)
     if not hasattr(config, "vision_config") or type(config) not in PROCESSOR_MAPPING:
         raise InvalidInputError(f"{config.model_type} reads no images; use a vision-language model")
     try:
-        published = PROCESSOR_MAPPING[type(config)]
+        # SmolVLM2's own class cannot do without videos. It adds nothing else to SmolVLM's.
+        published = PROCESSOR_MAPPING[Idefics3Config if config.model_type == "smolvlm" else type(config)]
         # A video processor needs torchvision. Pillow also gives the same pixels at every site.
         parts = [name for name in published.get_attributes() if name != "video_processor"]
         own: Any = type(published.__name__, (published,), {"get_attributes": staticmethod(parts.copy)})
