@@ -15,10 +15,10 @@ import typer
 
 from collegium.common.cli.output import CommandError, CommandGroup, CommandResult, print_status
 from collegium.common.machine.errors import translate_errors
-from collegium.common.system.checks import Check, all_pass, check_sandbox, format_checks
+from collegium.common.system.checks import Check, all_pass, check_sandbox, failed, format_checks
 from collegium.common.system.files import atomic_write
 from contracts.sanitize import sanitize_line
-from tier_local.common.errors import InvalidInputError, explain_os_error
+from tier_local.common.errors import DeviceUnavailableError, InvalidInputError, explain_os_error
 from tier_local.common.files import DEFAULT_CACHE, USER_CACHE
 
 if TYPE_CHECKING:
@@ -47,12 +47,8 @@ def gpu_check(
     Compares the losses with the CPU's and the peak memory with the estimate. The report names no
     host, user or path, so you can share it.
     """
-    from tier_local.common.devices import select_device
-
     if not re.fullmatch("cuda(:[1-9]?[0-9])?", device):
         raise InvalidInputError(f"--device must be cuda or cuda:N, not {device!r}")
-    # Before the download.
-    select_device(device)
     checks = []
     for check in _run_checks(model, device, model_cache.resolve()):
         print_status(format_checks([check]))
@@ -66,12 +62,19 @@ def gpu_check(
 
 
 def _run_checks(model: str, device: str, model_cache: Path) -> Iterator[Check]:
+    from tier_local.common.devices import select_device
     from tier_local.hospital.doctor import run_in_sandbox
     from tier_local.runners.site_pool import count_cores
     from tier_local.site.gpu_trial import build_task
     from tier_local.site.settings import SiteFile
 
     yield check_sandbox()
+    try:
+        # Before the download.
+        select_device(device)
+    except DeviceUnavailableError as error:
+        yield failed("device", str(error))
+        return
     with tempfile.TemporaryDirectory(prefix="collegium-gpu-check-") as scratch:
         (state := Path(scratch, "state")).mkdir()
         task = build_task(model, model_cache, Path(scratch, "task"))
