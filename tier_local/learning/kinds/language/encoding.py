@@ -26,6 +26,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
+from jinja2 import TemplateError
 from numpy.typing import NDArray
 
 from contracts.task.data import (
@@ -288,13 +289,17 @@ class Encoder(RecordEncoder[Example]):
         is_skipped = self.truncate(record, full) is None
         texts = (text for message in record.messages for text in self._prepare_message(message).values())
         found = (self._control.search(text.replace(_SPLIT_MARKER, "")) for text in texts)
+        changes = self._template_changes
+        has_system = self.data.system or record.messages[0].role == "system"
+        if has_system and self.chat_template and not self._has_system_role:
+            changes += ("it puts the system message into the first prompt",)
         return Inspection(
             tokens=self.count_tokens(full),
             is_skipped=is_skipped,
             is_split=not is_skipped and self.needs_windows(full),
             control_token=next((each[0] for each in found if each), None),
             differs_from_stock=self._differs_from_stock(record, full),
-            template_changes=self._template_changes,
+            template_changes=changes,
         )
 
     def decode_completion(self, tokens: Sequence[int]) -> str:
@@ -383,7 +388,19 @@ class Encoder(RecordEncoder[Example]):
             ),
             "its prompt ends where the response begins": render(self.chat_template),
         }
-        return tuple(change for last, change in pairwise(rendered) if rendered[last] != rendered[change])
+        changes = [change for last, change in pairwise(rendered) if rendered[last] != rendered[change]]
+        if self._bos_prefix and not rendered[""][0].startswith(self.tokenizer.bos_token):
+            changes.append("it starts with the tokenizer's BOS token")
+        return tuple(changes)
+
+    @cached_property
+    def _has_system_role(self) -> bool:
+        turns = [_message("system", _PROBE), _message("user", _PROBE)]
+        try:
+            self.tokenizer.apply_chat_template(turns, chat_template=self.chat_template, tokenize=False)
+        except TemplateError:
+            return False
+        return True
 
     def _differs_from_stock(self, record: Record, full: Example) -> bool:
         """Tokenize the whole record at once and without escaping, as other tools do, and compare."""

@@ -68,7 +68,10 @@ _CHAT_ROLES = frozenset(("system", "user", "assistant", "tool", *_ROLE_ALIASES))
 """The roles that mark a message. A patient or a doctor may as well be an extracted entity."""
 _REASONING_KEYS = ("reasoning_content", "reasoning", "thinking")
 _TOOL_KEYS = ("tool_calls", "function_call", "tool_call_id")
-_PART_TYPES = ("text", "thinking", "reasoningContent", "refusal", "tool_use", "toolUse")
+_PART_TYPES = (
+    *("text", "thinking", "reasoningContent", "refusal", "tool_use", "toolUse"),
+    *("image", "image_url", "audio", "video"),
+)
 """The types of an assistant's content parts, or in Bedrock's format their keys."""
 _WEIGHT_KEYS = ("weight", "train", "loss")
 _OPTION_KEYS = ("key", "value", "text", "label")
@@ -594,15 +597,17 @@ def _parse_turn(field: str, message: Mapping[str, Any], extraction: Extraction |
         next((message[key] for key in keys if key in message), None) for keys in (_ROLE_KEYS, _CONTENT_KEYS)
     )
     turn = _turn(role, content)
+    is_learnt = turn["role"] == "assistant"
     # Arrow cannot mix texts and lists in a column, so data sets store a prompt's parts as JSON.
     parts = parse_cell(content) if turn["role"] == "user" and str(content).startswith("[{") else content
+    if not isinstance(parts, list) or (is_learnt and _is_json_response(parts)):
+        parts = []
     if (
         any(is_media_field(key, value) for key, value in message.items())
-        or (isinstance(parts, list) and any(map(_is_media, parts)))
+        or any(map(_is_media, parts))
         or (turn["role"] == "user" and MEDIA_PLACEHOLDER.search(str(content)))
     ):
         raise InvalidRecordError(field, _UNSUPPORTED_MEDIA)
-    is_learnt = turn["role"] == "assistant"
     if turn["role"] in ("tool", "function") or any(map(message.get, _TOOL_KEYS)):
         raise InvalidRecordError(field, "tool calls and their results are not supported")
     if any(message.get(key) not in (None, is_learnt) for key in _WEIGHT_KEYS):

@@ -77,6 +77,7 @@ _EMBEDDING_PROMPT = 'This text: "{text}" means in one word: "'
 """Makes the last position summarize the text (PromptEOL, arXiv:2307.16645)."""
 _COLUMN_NAME = re.compile(r"(?:[^\W\d]++[ :-]{0,2}){1,3}[0-9]{0,2}")
 """Up to three words and a small number: no sentence, date or identifier."""
+_FENCED_JSON = re.compile(r"```(json)?\s*[{\[]")
 _SAMPLE_RECORDS, _SAMPLE_IMAGES = 2000, 200
 _IMAGE_SIZE = 448
 """For a vision tower that takes any size. Qwen-VL makes about 256 tokens of it."""
@@ -121,6 +122,8 @@ class _DatasetStats:
     """Those that are JSON's null."""
     others: int = 0
     """The number of all other completions."""
+    fenced: int = 0
+    """How many of those are JSON in a Markdown code block."""
     images: dict[Hashable, Any] = field(default_factory=dict)
     """The cell with each patient's first image."""
 
@@ -144,6 +147,7 @@ class _DatasetStats:
                 self.nulls.append((None, patient))
             else:
                 self.others += 1
+                self.fenced += bool(_FENCED_JSON.match(split_reasoning(content)[1]))
         if conversation.stratum is not None:
             self.strata.add(conversation.stratum, patient)
 
@@ -399,6 +403,11 @@ def _should_embed(
 
 def _review_json(stats: _DatasetStats, data: LanguageData) -> Iterator[str]:
     """Yield warnings about JSON completions that may not be learnt as the user expects."""
+    if stats.fenced:
+        yield (
+            f"{stats.fenced} completion(s) are in a Markdown code block, so they do not count as JSON; "
+            "remove the backticks"
+        )
     if (schema := get_json_schema(data)) is None:
         if stats.structured_share > 1 - _MIN_COVERAGE:
             yield (

@@ -132,6 +132,18 @@ def test_a_draft_reports_unusable_rows_and_too_little_json(tmp_path: Path) -> No
     assert all(any(part in each for each in warnings) for part in ("7 record", "80%"))
 
 
+def test_a_draft_reports_json_in_code_blocks(tmp_path: Path) -> None:
+    warnings: list[str] = []
+    draft(tmp_path, build_rows([f'```json\n{{"n": {at}}}\n```' for at in range(17)]), warn=warnings.append)
+    assert any("17 completion" in each for each in warnings)
+
+
+def test_an_entity_that_mentions_a_medium_is_no_attachment(tmp_path: Path) -> None:
+    rows = [build_chat([{"type": "audiogram", "image_quality": at}]) for at in range(12)]
+    attachment = build_chat([{"type": "image", "image": "scan.png"}])
+    assert len(list_completions(draft(tmp_path, rows), [*rows, attachment])) == len(rows)
+
+
 @pytest.mark.parametrize(("too_long", "truncated"), [("cut", [0]), ("split", [0, 1])])
 def test_evaluation_and_validation_score_the_same_whole_references(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, too_long: str, truncated: list[int]

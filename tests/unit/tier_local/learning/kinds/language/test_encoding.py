@@ -205,6 +205,26 @@ def test_an_unused_chat_template_is_a_reported_difference(template: str) -> None
         assert bool(inspection.template_changes) == is_reported
 
 
+@pytest.mark.parametrize(
+    ("template", "system", "changes"),
+    [
+        ("<s>" + CHATML, "Be brief.", 0),
+        (CHATML, None, 1),
+        ("<s>" + NO_SYSTEM, None, 0),
+        (NO_SYSTEM, "Hi.", 2),
+    ],
+)
+def test_an_added_bos_and_a_merged_system_message_are_reported_differences(
+    template: str, system: str | None, changes: int
+) -> None:
+    tokenizer = make_tokenizer(template, bos_token="<s>", add_bos_token=True)
+    encoder, record = (
+        Encoder(tokenizer, ChatData(kind="chat", max_tokens=99)),
+        chat_record("a", "b", system=system),
+    )
+    assert len(encoder.inspect(record, encoder.encode_untruncated(record)).template_changes) == changes
+
+
 def test_bos_token_is_added_if_the_tokenizer_needs_it_and_the_template_omits_it() -> None:
     tokenizer = make_tokenizer(bos_token="<s>", add_bos_token=True)
     begin = tokenizer.bos_token_id
