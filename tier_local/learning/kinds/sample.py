@@ -8,7 +8,7 @@ import json
 import random
 import re
 from collections import Counter, defaultdict
-from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence, Set
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
 from functools import partial
 from itertools import chain, islice
@@ -465,15 +465,8 @@ def _select_columns(
     if get_tags(kind).has_censoring:
         with errors.collect():
             outcomes["event"] = _find_event(header, named.get("event", "event"))
-    if "inputs" in named:
-        chosen = [name.strip() for name in named["inputs"].split(",")]
-    elif inputs is None:
-        roles = {*outcomes.values(), *(header.find([name]) for name in named.values())}
-        roles.update(() if "patient" in named else header.list_patient_columns()[:1])
-        chosen = [name for name in header.names if name not in roles]
-    elif not (chosen := list(filter(None, [header.find(inputs)]))) and inputs:
-        message = f"there is no column {' or '.join(inputs)} to read; name it with --column inputs=NAME"
-        errors.append(InvalidInputError(message))
+    with errors.collect():
+        chosen = _find_inputs(header, named, inputs, outcomes.values())
     # The layout finds the patients, also in DICOM files, but only once it has the other columns.
     if errors and kind not in IMAGE_KINDS and not (named.get("patient") or header.list_patient_columns()):
         with errors.collect():
@@ -483,6 +476,22 @@ def _select_columns(
     if inputs is None:
         chosen = [column for name in chosen for column in _expand_vector(header, name)]
     return {"inputs": chosen, **outcomes}
+
+
+def _find_inputs(
+    header: Header, named: Mapping[str, str], defaults: Sequence[str] | None, outcomes: Iterable[str]
+) -> list[str]:
+    if "inputs" in named:
+        return [name.strip() for name in named["inputs"].split(",")]
+    if defaults is None:
+        roles = {*outcomes, *(header.find([name]) for name in named.values())}
+        roles.update(() if "patient" in named else header.list_patient_columns()[:1])
+        return [name for name in header.names if name not in roles]
+    if (column := header.find(defaults)) is None and defaults:
+        raise InvalidInputError(
+            f"there is no column {' or '.join(defaults)} to read; name it with --column inputs=NAME"
+        )
+    return [column] if column else []
 
 
 def _find_target(header: Header, named: Mapping[str, str], targets: Sequence[str]) -> str:
