@@ -8,7 +8,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Literal
 
-from collegium.common.system.clock_skew import MAX_CLOCK_SKEW_S
 from contracts.api.lifecycle import EXPECTED_CAUSES, TaskPart, Wait
 from contracts.api.nodes import NetworkStatusResponse, SiteResponse
 from contracts.api.tasks import TaskResponse
@@ -56,7 +55,6 @@ class MapEntry:
         name: Its name.
         activity: What it is doing.
         wait: What keeps it from working.
-        clock_ahead_s: How far in the future a time lies that a hospital has reported; 0 if plausible.
         node: A network's address.
         reason: Why a network has refused.
         hospitals: A network's hospitals; None if the reader may not see them.
@@ -66,7 +64,6 @@ class MapEntry:
     name: str
     activity: Activity
     wait: Wait | None = None
-    clock_ahead_s: int = 0
     node: str | None = None
     reason: str | None = None
     hospitals: Sequence["MapEntry"] | None = None
@@ -89,7 +86,7 @@ def map_connections(
         network = MapEntry(consortium.name(node), "connected" if status else "member", node=node)
         network = _find_silence(network, status, consortium.now_unix_s) or network
         if own_node in (None, node):
-            network = _add_hospitals(network, (), status, "connected", consortium.now_unix_s)
+            network = _add_hospitals(network, (), status, "connected")
         networks.append(network)
     return networks
 
@@ -123,7 +120,7 @@ def map_task(
         if part.parts is not None:
             is_shared = activity == "training" or (activity == "voting" and votes_on_patients)
             work = activity if is_shared else "ready"
-            network = _add_hospitals(network, part.parts, status, work, consortium.now_unix_s)
+            network = _add_hospitals(network, part.parts, status, work)
         networks.append(network)
     return networks
 
@@ -159,11 +156,7 @@ def _find_silence(
 
 
 def _add_hospitals(
-    network: MapEntry,
-    parts: Sequence[TaskPart],
-    status: NetworkStatusResponse | None,
-    work: Activity,
-    now_unix_s: int,
+    network: MapEntry, parts: Sequence[TaskPart], status: NetworkStatusResponse | None, work: Activity
 ) -> MapEntry:
     """Return a network with its hospitals, by name. `work` is the activity of those that are ready."""
     by_name = {str(each.name): each for each in parts}
@@ -174,11 +167,9 @@ def _add_hospitals(
         wait = _find_hospital_wait(part, site)
         if network.activity == "offline" or (site and site.problem == "server_unreachable"):
             # Its last report may be out of date.
-            hospital = MapEntry(name, "unknown")
+            hospitals.append(MapEntry(name, "unknown"))
         else:
-            hospital = MapEntry(name, _find_hospital_activity(network, part, wait, work), wait)
-        ahead_s = (part.since_unix_s or 0) - now_unix_s if part else 0
-        hospitals.append(replace(hospital, clock_ahead_s=ahead_s if ahead_s > MAX_CLOCK_SKEW_S else 0))
+            hospitals.append(MapEntry(name, _find_hospital_activity(network, part, wait, work), wait))
     return replace(network, hospitals=hospitals, unnamed_hospitals=status.unnamed_sites if status else 0)
 
 

@@ -19,7 +19,6 @@ from collegium.verify.cli import app as verify
 from contracts.digests import file_digest
 from contracts.task import TaskSpec
 from orchestrator.audit.self_check import AuditSelfCheck
-from orchestrator.dashboard.translator import get_translator
 from tests.browser.actions import download_file, expect_text, fill, follow, press
 from tests.browser.chromium import violations
 from tests.browser.consortium import NEWCOMER, Consortium, enrol_newcomer, serve_consortium
@@ -136,14 +135,7 @@ def test_an_admin_watches_and_sees_why_an_update_was_refused(consortium: Consort
         consortium.scripted.play_round(1, script)
         consortium.catch_up()
     follow(admin, "Round 2")
-    expect_text(
-        admin,
-        message(
-            "standing-reason-refused",
-            effect="−0.900",
-            limit=get_translator("en").nats(-consortium.scripted.views.task(1).terms.tolerance_micronats),
-        ),
-    )
+    expect_text(admin, message("standing-reason-refused"))
 
 
 def test_a_fault_is_explained_and_its_fine_waived(

@@ -153,18 +153,6 @@ def test_the_map_shows_forty_networks_without_a_task(scenario: Scenario, app: Fa
     assert list_activities(page) == {"Some General": "connected", "Some West": "offline"}
 
 
-@pytest.mark.parametrize(("ahead_s", "warnings"), [(60, 0), (7200, 2)])
-def test_a_time_in_the_future_shows_a_wrong_clock(
-    scenario: Scenario, app: FastAPI, ahead_s: int, warnings: int
-) -> None:
-    scenario.set_up_task()
-    scenario.time_unix_s += ahead_s
-    task = build_task_report(scenario, AARE, "ready", READY)
-    scenario.time_unix_s -= ahead_s
-    report(app, AARE, task)
-    assert read(scenario, app).count("data-clock") == warnings
-
-
 def test_the_curve_is_the_voter_metric_or_else_follows_from_the_votes(
     scenario: Scenario, app: FastAPI
 ) -> None:

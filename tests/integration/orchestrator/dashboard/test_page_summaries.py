@@ -321,7 +321,9 @@ def test_two_networks_see_the_only_score(scenario: Scenario, hub: Hub) -> None:
     assert re.search(r"Aare.*0\.456.*Birs.*0\.123", card)
     scenario.play_round({AARE: (0, -349_000), BIRS: (BROKEN_SCORE, 0)}, Phase.REJECTED)
     page, nats = visible_text(hub.browser().get("/tasks/1/rounds/2").text), get_translator("en").nats
-    assert message("standing-reason-one-voter", effect=nats(-349_000), limit=nats(-250_000)) in page
+    unfolded, _, technical = page.partition(message("technical-details"))
+    assert message("standing-reason-one-voter") in unfolded
+    assert all(nats(each) in technical and nats(each) not in unfolded for each in (-349_000, -250_000))
     assert message("standing-reason-unusable") in page
     add_task_template(scenario)
     assert re.search('value="2"[^>]* name="min_seats"', hub.browser().get("/tasks/new").text)
