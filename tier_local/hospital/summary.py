@@ -72,7 +72,7 @@ class TaskSummary:
             "counts of each label and of each feature's values": "statistics" in self.uses
             and (privacy is None or privacy.max_statistics > 0),
             "the model's accuracy": ("validate" in self.uses and spec.can_validate)
-            or (votes and spec.reports_accuracy),
+            or (votes and spec.heldout_metric),
         }
         if not (results := [name for name, is_sent in candidates.items() if is_sent]):
             return "Nothing that is computed from your records leaves the hospital."
@@ -86,7 +86,7 @@ class TaskSummary:
         listed = ", and ".join(filter(None, (", ".join(results[:-1]), results[-1])))
         return (
             f"Your records stay here, but your site sends, {noise}, {listed} to {network}, which adds any "
-            f"other hospitals' results and passes them on to {later}."
+            f"other hospitals' results and passes them on to {later}; if there are none, they get your own."
         )
 
     def _describe_protection(self) -> str:
