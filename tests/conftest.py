@@ -81,7 +81,7 @@ def _cached_ssl_contexts() -> Iterator[None]:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
-    """Seed the privacy noise by the test's name, so that a statistical test never fails by chance.
+    """Seed this process's privacy noise by the test's name. Subprocesses still draw theirs afresh.
 
     Unlike a fixture, this also covers the fixtures of a wider scope that the test sets up.
     """
