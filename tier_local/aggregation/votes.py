@@ -39,7 +39,8 @@ def compute_heldout_metric(spec: TaskSpec, total: StratumSums) -> VoterMetric | 
     """Return the task's `heldout_metric` in a result of `sum_votes`; None if nobody measured it.
 
     The interval is Wilson's. An AUROC is at least as precise as a proportion of the records with the rarer
-    label (Birnbaum and Klose, Ann. Math. Statist. 28, 1957), so it gets the interval of that many.
+    label (Birnbaum and Klose, Ann. Math. Statist. 28, 1957), so it gets the interval of that many. Their
+    number is taken from the task's label shares, which makes the interval too narrow if those are too high.
     """
     if (name := spec.heldout_metric) is None or (records := total.classified_records) < 1:
         return None

@@ -227,7 +227,7 @@ class _Handlers:
                     metric = metric.with_initial(metrics.get(PARENT))
             elif permit.spec.heldout_metric:
                 for key, each in measured.items():
-                    sums[key] = add_heldout_metric(sums[key], model, each, dataset.examples, progress)
+                    sums[key] = add_heldout_metric(permit, sums[key], model, each, dataset.examples, progress)
         model.log_incidents(permit.site)
         if probes is not None:
             return results.ProbeVote(sums, metric)

@@ -47,6 +47,7 @@ def sum_losses(
 
 
 def add_heldout_metric(
+    permit: TaskPermit,
     sums: StratumSums,
     model: SiteModel,
     adapter: Tensors,
@@ -55,18 +56,20 @@ def add_heldout_metric(
 ) -> StratumSums:
     """Add to a classifier's loss sums its accuracy on the same examples, or with two labels its AUROC.
 
-    As in a validation, it gets no label offsets, which would flatter it at a hospital with few labels.
+    As in a validation, it gets no label offsets, which would flatter it at a hospital with few labels. An
+    AUROC is the mean rank of either label's records, so each needs the policy's `min_group_records`.
     """
     assert model.learner is not None
-    is_risk = predicts_risk(model.kind.data)
-    if not examples or not (is_risk or "accuracy" in model.kind.list_scores()):
+    is_risk, events = predicts_risk(model.kind.data), [each.stratum == 1 for each in examples]
+    if is_risk:
+        can_report = min(events.count(True), events.count(False)) >= permit.read_policy().min_group_records
+    else:
+        can_report = bool(examples) and "accuracy" in model.kind.list_scores()
+    if not can_report:
         return sums
     results = model.learner.score(adapter, examples, lambda _, total: progress(total, total), False)
     if is_risk:
-        log_odds = [each.get(LOG_ODDS, 0) for each in results]
-        table = RiskTable.from_records(log_odds, [each.stratum == 1 for each in examples])
-        if not 0 < table.events < table.records:
-            return sums
+        table = RiskTable.from_records([each.get(LOG_ODDS, 0) for each in results], events)
         mean = table.compute_discrimination()["auroc"].value
     else:
         mean = fmean(min(max(0, each.get("accuracy", 0)), 1) for each in results)

@@ -39,8 +39,8 @@ def risk_task() -> collegium.Task:
     return collegium.draft(RISK_ROWS, kind="tabular-classification", rounds=1, private=False)
 
 
-def simulate(task: collegium.Task, out: Path, rows: list[dict[str, object]] = ROWS) -> Run:
-    return collegium.simulate(task, rows, out=out, networks=3, hospitals=3, validate=False)
+def simulate(task: collegium.Task, out: Path) -> Run:
+    return collegium.simulate(task, ROWS, out=out, networks=3, hospitals=3, validate=False)
 
 
 def test_the_accuracy_is_the_same_with_masks_and_changes_no_result(
@@ -61,12 +61,20 @@ def test_the_accuracy_is_the_same_with_masks_and_changes_no_result(
 
 
 def test_two_labels_get_their_auroc(risk_task: collegium.Task, tmp_path: Path) -> None:
-    metric = simulate(risk_task, tmp_path / "run", RISK_ROWS).rounds[0].voter_metric
+    metric = (
+        collegium.simulate(risk_task, RISK_ROWS, out=tmp_path / "run", validate=False).rounds[0].voter_metric
+    )
     assert (metric.name, metric.source) == ("auroc", "heldout")
     assert metric.low < BEST_AUROC < metric.high
     assert metric.value == pytest.approx(BEST_AUROC, abs=0.1)
     # Each hospital rounds to a whole number of its few records.
     assert metric.initial.value == pytest.approx(0.5, abs=0.05)
+
+
+def test_no_auroc_gives_the_rank_of_a_few_patients(risk_task: collegium.Task, tmp_path: Path) -> None:
+    policy = {"min_group_records": 20}
+    run = collegium.simulate(risk_task, RISK_ROWS, out=tmp_path / "run", validate=False, policy=policy)
+    assert (run.rounds[0].outcome, run.rounds[0].voter_metric) == ("final", None)
 
 
 def test_the_aurocs_interval_holds_the_truth_although_events_are_few(risk_task: collegium.Task) -> None:

@@ -26,7 +26,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
-from jinja2 import TemplateError
 from numpy.typing import NDArray
 
 from contracts.task.data import (
@@ -398,7 +397,8 @@ class Encoder(RecordEncoder[Example]):
         turns = [_message("system", _PROBE), _message("user", _PROBE)]
         try:
             self.tokenizer.apply_chat_template(turns, chat_template=self.chat_template, tokenize=False)
-        except TemplateError:
+        except Exception:
+            # As in `_render`, which then merges the two.
             return False
         return True
 

@@ -68,15 +68,16 @@ _CHAT_ROLES = frozenset(("system", "user", "assistant", "tool", *_ROLE_ALIASES))
 """The roles that mark a message. A patient or a doctor may as well be an extracted entity."""
 _REASONING_KEYS = ("reasoning_content", "reasoning", "thinking")
 _TOOL_KEYS = ("tool_calls", "function_call", "tool_call_id")
+_MEDIA_TYPES = ("image", "audio", "video")
 _PART_TYPES = (
     *("text", "thinking", "reasoningContent", "refusal", "tool_use", "toolUse"),
-    *("image", "image_url", "audio", "video"),
+    *(form.format(each) for each in _MEDIA_TYPES for form in ("{}", "{}_url", "input_{}", "output_{}")),
 )
 """The types of an assistant's content parts, or in Bedrock's format their keys."""
 _WEIGHT_KEYS = ("weight", "train", "loss")
 _OPTION_KEYS = ("key", "value", "text", "label")
 _KNOWN_KEYS = frozenset((*_ROLE_KEYS, *_CONTENT_KEYS, *_REASONING_KEYS, *_TOOL_KEYS, *_WEIGHT_KEYS))
-_MEDIA = re.compile("image|audio|video")
+_MEDIA = re.compile("|".join(_MEDIA_TYPES))
 _IMAGE_MARKER = re.compile(r"\s*<image>\s*")
 _UNSUPPORTED_MEDIA = "audio and video are not supported, and images only through --column image=NAME"
 _NO_LABELS = "none"

@@ -140,8 +140,8 @@ def test_a_draft_reports_json_in_code_blocks(tmp_path: Path) -> None:
 
 def test_an_entity_that_mentions_a_medium_is_no_attachment(tmp_path: Path) -> None:
     rows = [build_chat([{"type": "audiogram", "image_quality": at}]) for at in range(12)]
-    attachment = build_chat([{"type": "image", "image": "scan.png"}])
-    assert len(list_completions(draft(tmp_path, rows), [*rows, attachment])) == len(rows)
+    attachments = [build_chat([{"type": each, "data": "AAAA"}]) for each in ("image", "output_audio")]
+    assert len(list_completions(draft(tmp_path, rows), rows + attachments)) == len(rows)
 
 
 @pytest.mark.parametrize(("too_long", "truncated"), [("cut", [0]), ("split", [0, 1])])
