@@ -86,7 +86,8 @@ class TaskSummary:
         listed = ", and ".join(filter(None, (", ".join(results[:-1]), results[-1])))
         return (
             f"Your records stay here, but your site sends, {noise}, {listed} to {network}, which adds any "
-            f"other hospitals' results and passes them on to {later}; if there are none, they get your own."
+            f"other hospitals' results and passes them on to {later}, who see your own if yours is the only "
+            "hospital."
         )
 
     def _describe_protection(self) -> str:

@@ -1377,7 +1377,7 @@ quality-interval = 95-%-Intervall { $range }
 quality-curve = { $metric } pro Runde
 quality-start = Start
 quality-hint-probes = Schattiert: das 95-%-Intervall. Die Prüfdatensätze sind öffentlich.
-quality-hint-heldout = Schattiert: das 95-%-Intervall. Jeder Punkt ist der Median der Voter seiner Runde.
+quality-hint-heldout = Schattiert: das 95-%-Intervall. Jeder Punkt ist der Median der Verbünde auf ihren zurückgehaltenen Datensätzen.
 quality-hint-votes = Wie viel weniger die Datensätze der Voter das Modell überraschen als zu Beginn. Schattiert: die Spanne der Voter.
 quality-hint-validation = Die Metrik der Aufgabe folgt, wenn die Kliniken das letzte Modell validieren.
 quality-none-private = Es gibt keine Kurve, weil diese private Aufgabe keine Prüfdatensätze hat und eine Bewertung jeder Runde an Patientendaten deren Privacy-Budget verbrauchen würde.
@@ -1497,7 +1497,7 @@ joins-next-round = Nimmt ab der nächsten Runde teil
 summary-task-enrolling = Die Aufgabe startet, wenn alle Verbünde entschieden haben, spätestens am { $time }.
 points-title = Wer hat was verdient?
 points-by-round = Punkte pro Runde
-points-hint = die Punkte jeder Runde führen zu ihren Transaktionen
+points-hint = nur zum Training ausgeloste Verbünde erhalten Punkte; jeder Betrag führt zu seinen Transaktionen
 points-none = Punkte werden am Ende jeder Runde vergeben.
 points-so-far = Punkte nach { $n ->
         [one] 1 Runde
@@ -1508,6 +1508,7 @@ points-others = Im Ledger { $n ->
        *[other] stehen { $n } weitere Verbünde
     }.
 terms-brief = Runden: { $rounds }. Jede braucht mindestens { $seats } Verbünde.
+terms-technical = Technische Details: Fristen und Schwellenwerte
 terms-all = Alle Bedingungen
 phase = Phase
 unpause = Fortsetzen

@@ -224,7 +224,7 @@ def _register_first_records(
     except CommandError as error:
         message = (
             f"{error}. The task is approved, but has no records: register them with "
-            f"`collegium hospital dataset FILE --register --dataset {dataset}`"
+            f"`collegium hospital dataset FILE --register --dataset {dataset}`, adding any option named above"
         )
         raise CommandError(message, code=error.code, exit_code=error.exit_code) from error
     print_status(datasets.format_report(report))
