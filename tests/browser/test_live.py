@@ -52,7 +52,7 @@ def test_only_what_has_changed_is_touched(scenario: Scenario, hub: Hub, tabs: Ta
     page = tabs.open(hub.url, open_session(scenario, "auditor"))
     with served(hub.app, hub.port):
         go_live(page, "/tasks/1")
-        page.get_by_text("Technical details").press("Enter")
+        page.get_by_text("Technical details", exact=True).press("Enter")
         kept = "[document.querySelector('h1'), document.querySelector('polyline'), document.activeElement]"
         page.evaluate(f"void (window.kept = {kept})")
         scenario.play_round()
