@@ -123,7 +123,7 @@ class _DatasetStats:
     others: int = 0
     """The number of all other completions."""
     fenced: int = 0
-    """How many of those are JSON in a Markdown code block."""
+    """The number of those that are JSON in a Markdown code block."""
     images: dict[Hashable, Any] = field(default_factory=dict)
     """The cell with each patient's first image."""
 
