@@ -11,6 +11,7 @@ from pathlib import Path
 
 from contracts.adapter.manifest import Buffer, Tensors
 from deploy.consortium.consortium import Consortium
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.files import mmap_chunks
 from tier_local.learning.data.records import HELDOUT_FILE, TRAINING_FILE, read_records
 from tier_local.learning.evaluation.results import CENTRAL
@@ -38,7 +39,7 @@ class Baselines:
         spec = self._spec = consortium.task.spec
         cache = consortium.model_cache
         self._kind = load_kind(spec.data, model_cache.find(spec.base_model, cache), find_plugin(spec, cache))
-        self.trainer = LocalTrainer(self._kind, spec, consortium.threads)
+        self.trainer = LocalTrainer(self._kind, spec, ComputeOptions(threads=consortium.threads))
 
     def train(self, alone: Iterable[str]) -> Iterator[tuple[str, Buffer]]:
         """Yield the name and the adapter of each of these networks alone, and then of central training."""

@@ -11,6 +11,7 @@ import time
 from pathlib import Path
 
 from contracts.task import TaskSpec
+from tier_local.common.compute import ComputeOptions
 from tier_local.learning.data.records import TRAINING_FILE, read_records
 from tier_local.learning.kinds import load_kind
 from tier_local.learning.models import model_cache as cache
@@ -31,7 +32,7 @@ def main(spec_file: str, parent_file: str, model_cache: str, data_folder: str, r
     start_s = time.perf_counter()
     base = cache.find(spec.base_model, Path(model_cache))
     encoder = Encoder(load_tokenizer(base), spec.data)
-    learner = Learner(load_kind(spec.data, base), spec, 1)
+    learner = Learner(load_kind(spec.data, base), spec, ComputeOptions(threads=1))
     model_s = time.perf_counter() - start_s
     steps_s = []
     examples = encoder.encode(read_records(Path(data_folder) / TRAINING_FILE, spec.data)).examples

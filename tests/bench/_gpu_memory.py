@@ -29,6 +29,7 @@ from tests.support.one_hospital import CHAT, make_task, run_request
 from tests.support.replies import decode_success
 from tests.support.simulated_cuda.shapes_only import LLAMA_8B, without_arithmetic, write_hollow_llama
 from tests.support.task_specs import changed, task_spec
+from tier_local.common.compute import ComputeOptions
 from tier_local.learning.kinds import load_kind
 from tier_local.learning.kinds.language.encoding import Example
 from tier_local.learning.models.language_model import load_model
@@ -149,7 +150,7 @@ def measure_step(step: Step) -> StepResult:
             without_arithmetic(),
             patch("tier_local.learning.models.packing.supports_packing", return_value=True),
         ):
-            learner = Learner(kind := load_kind(spec.data, folder), spec, 1, _GPU)
+            learner = Learner(kind := load_kind(spec.data, folder), spec, ComputeOptions(_GPU, 1))
             parameters = learner.model.adapter.parameters
             parent = {name: np.zeros(each.shape, np.float32) for name, each in parameters.items()}
             gc.collect()

@@ -10,6 +10,7 @@ import collegium
 from deploy.demo import icd10
 from tests.bench._size import TINY
 from tests.bench._tasks import PROFILE, add_model, initialize_task, make_scratch_folder
+from tier_local.common.compute import ComputeOptions
 from tier_local.learning.data.records import parse_record
 from tier_local.learning.evaluation.leakage_audit import AuditResult, LeakageAudit
 
@@ -60,5 +61,12 @@ def audit(draft: dict[str, Any], seed: int, rounds: int | None = None) -> AuditR
         replace(parse_record(line.encode()), patient=number.to_bytes(16))
         for number, line in enumerate(list_lines(seed))
     ]
-    trial = LeakageAudit(task.spec, task.model_cache, records, 1, seed=seed, canary_copies=CANARY_COPIES)
+    trial = LeakageAudit(
+        task.spec,
+        task.model_cache,
+        records,
+        ComputeOptions(threads=1),
+        seed=seed,
+        canary_copies=CANARY_COPIES,
+    )
     return trial.run(task.read_initial_adapter().data, 1 if TINY else rounds, lambda _: None)

@@ -25,6 +25,7 @@ from deploy.demo.run import DEMO_MODEL
 from tests.bench._rows import Row
 from tests.bench._size import TINY
 from tests.support.task_specs import changed, task_spec
+from tier_local.common.compute import ComputeOptions
 from tier_local.learning.data.records import Message, Record
 from tier_local.learning.kinds import load_kind
 from tier_local.learning.models import model_cache
@@ -143,7 +144,7 @@ def _task(model: Path, file: Path) -> tuple["Encoder", Tensors, Sequence["Exampl
 def _learner(model: Path, spec: TaskSpec, encoder: "Encoder") -> "Learner":
     from tier_local.learning.training.learner import Learner
 
-    return Learner(load_kind(spec.data, model), spec, THREADS)
+    return Learner(load_kind(spec.data, model), spec, ComputeOptions(threads=THREADS))
 
 
 def _trainer_throughput(model: Path, file: Path) -> float:

@@ -24,6 +24,7 @@ from deploy.consortium.partition import DataFolders, find_hospitals
 from deploy.demo import icd10, profile, random_llama, toy_data
 from tests.bench._size import TINY
 from tests.support.task_specs import changed
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.report import ADAPTER_FILE
 from tier_local.learning.data.records import TRAINING_FILE, read_records
 from tier_local.learning.kinds.language.activation_cache import ActivationCache
@@ -152,8 +153,8 @@ class _SharedLearner(Learner):
         learner._spec = learner.model._spec = spec
         return learner
 
-    def _load(self, kind: CausalLm, attn_implementation: None) -> CausalLmModel:
-        return _SharedModel(kind.model_folder, self._spec, kind.encoder, self.device, attn_implementation)
+    def _load(self, kind: CausalLm, compute: ComputeOptions) -> CausalLmModel:
+        return _SharedModel(kind.model_folder, self._spec, kind.encoder, compute)
 
 
 class _SharedModel(CausalLmModel):
@@ -167,7 +168,7 @@ _load_tokenizer = cache(load_tokenizer)
 @lru_cache(maxsize=1)
 def _load_learner(model: Path, spec_json: bytes) -> _SharedLearner:
     spec = TaskSpec.parse(spec_json)
-    return _SharedLearner(CausalLm(spec.data, model), spec, threads=1)
+    return _SharedLearner(CausalLm(spec.data, model), spec, ComputeOptions(threads=1))
 
 
 @cache

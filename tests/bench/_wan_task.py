@@ -12,6 +12,7 @@ from collegium.task_folder import BuiltTask
 from contracts.adapter.manifest import Tensors
 from deploy.consortium.partition import DataFolders, find_hospitals, write_partition
 from tests.bench._size import TINY
+from tier_local.common.compute import ComputeOptions
 from tier_local.learning.data.records import TEST_FILE, TRAINING_FILE, read_records
 from tier_local.learning.kinds import load_kind
 from tier_local.learning.training.learner import Learner, batch_seed
@@ -96,7 +97,9 @@ class WanTask:
 
     @cached_property
     def _learner(self) -> Learner:
-        return Learner(load_kind(self.built.spec.data, None, None), self.built.spec, threads=1)
+        return Learner(
+            load_kind(self.built.spec.data, None, None), self.built.spec, ComputeOptions(threads=1)
+        )
 
     def _read_examples(self, file: Path) -> list[Any]:
         data = self.built.spec.data

@@ -33,6 +33,7 @@ from tests.bench._scenarios import SEEDS, Scenario
 from tests.bench._size import TINY
 from tests.bench._tasks import PROFILE, Task, build_demo_task
 from tests.support.kind_data import Rows
+from tier_local.common.compute import ComputeOptions
 from tier_local.learning.tasks.check import load_records
 from tier_local.learning.training.label_offsets import compute_offsets, with_offsets
 from tier_local.learning.training.learner import Learner
@@ -56,7 +57,10 @@ class _Played:
             kind.encode(load_records(kind, each)).examples
             for each in (self.scenario.rows[site], rows or self.scenario.tests[site])
         )
-        test, model = with_offsets(test, compute_offsets(kind, own)), Learner(kind, self.spec, 1).model
+        test, model = (
+            with_offsets(test, compute_offsets(kind, own)),
+            Learner(kind, self.spec, ComputeOptions(threads=1)).model,
+        )
         outputs, _ = model.collect_outputs(self.rounds[-1].model.adapter, test, lambda *_: None)
         return fmean(int(logits.argmax()) == each.target for logits, each in zip(outputs, test, strict=True))
 

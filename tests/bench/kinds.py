@@ -39,6 +39,7 @@ from tests.bench._runs import SEEDS
 from tests.bench._size import TINY
 from tests.support.kind_data import Rows, save_tiny_encoder
 from tier_global.node.inner import EvaluationResult
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.report import ADAPTER_FILE, REPORT_FILE
 from tier_local.learning.data.records import TRAINING_FILE, read_records
 from tier_local.learning.training.learner import Learner
@@ -151,7 +152,7 @@ class _Experiment:
     def _train_federated(self, consortium: InProcessConsortium, result: _Result) -> Buffer:
         spec, parent = self._spec, self._honest.read_initial_adapter()
         honest = consortium.backends = {name: _Replaying(each) for name, each in consortium.backends.items()}
-        poisoner, learner = honest.pop(_POISONER), Learner(self._kind, spec, threads=1)
+        poisoner, learner = honest.pop(_POISONER), Learner(self._kind, spec, ComputeOptions(threads=1))
         (folder,) = self._attacked.data_folders[_POISONER].values()
         poisoned = [
             replace(each, target=np.asarray(self._task.poison(each.target)))

@@ -19,6 +19,7 @@ from tests.bench._size import TINY
 from tests.bench._tasks import build_demo_task
 from tests.support.local_policies import make_private
 from tier_local.aggregation import masked_sums
+from tier_local.common.compute import ComputeOptions
 from tier_local.learning.data.records import TRAINING_FILE
 from tier_local.learning.evaluation.leakage_audit import AuditResult
 from tier_local.learning.kinds import load_kind
@@ -130,7 +131,9 @@ def _count_operations(seed: int) -> list[float]:
     parent, patients, counts = task.read_initial_adapter().adapter, [[at] for at in range(len(batch))], []
     for spec in (task.spec, make_private(task.spec, sample_rate=1)):
         # The counter does not see into the CPU's fused attention.
-        learner = Learner(load_kind(spec.data, task.model), spec, 1, attn_implementation="eager")
+        learner = Learner(
+            load_kind(spec.data, task.model), spec, ComputeOptions(threads=1, attn_implementation="eager")
+        )
         for _ in range(2):
             with FlopCounterMode(display=False) as counter:
                 learner.train(parent, batch, "", 1, lambda *_: None, patients=patients)

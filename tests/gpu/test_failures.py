@@ -19,6 +19,7 @@ from tests.support.one_hospital import make_task, run_request
 from tests.support.plugins import make_kind_wheel, make_wheel
 from tests.support.simulated_network import TABLE, SimulatedNetwork
 from tests.support.workers import ignore
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import JobFailedError, explain_gpu_error
 from tier_local.learning.data.records import Record
 from tier_local.learning.plugins.store import install_plugin
@@ -104,7 +105,7 @@ def test_a_plugins_kind_trains_in_its_sandbox_and_its_mistake_is_explained(tmp_p
     parent = kind.create_initial_adapter(task.spec)
     rows = [{"x": x, "label": "yes" if x > 0 else "no"} for x in (-2, -1, 1, 2, FATAL_X)]
     *examples, fatal = kind.encode([Record((), int(row["x"] > 0), None, row) for row in rows]).examples
-    learner = Learner(kind, task.spec, 1, torch.device("cuda:0"), catches_errors=True)
+    learner = Learner(kind, task.spec, ComputeOptions(torch.device("cuda:0"), 1), catches_errors=True)
 
     trained = learner.train(parent, examples, "seed", 1, ignore).tensors
     losses = learner.evaluate_per_example({"parent": parent, "trained": trained}, examples, ignore)

@@ -19,6 +19,7 @@ from deploy.demo import random_llama
 from tests.integration.tier_local.learning.kinds.language import test_images
 from tests.support import kind_data
 from tests.support.workers import ignore
+from tier_local.common.compute import ComputeOptions
 from tier_local.learning.evaluation.leakage_audit import LeakageAudit
 from tier_local.learning.kinds import load_kind
 from tier_local.learning.kinds.registry import BUILTIN_KINDS
@@ -149,7 +150,7 @@ def check_resuming_and_voting(
     states: list[TrainingState] = []
     kind = load_kind(spec.data, model_cache.find(spec.base_model, task.model_cache))
     examples = kind.encode(load_records(kind, case.rows[::5], task.columns, ignore)).examples
-    on_gpu = Learner(kind, spec, 1, torch.device("cuda:0"))
+    on_gpu = Learner(kind, spec, ComputeOptions(torch.device("cuda:0"), 1))
     patients = [[index] for index in range(len(examples))]
     train = partial(
         on_gpu.train, kind.create_initial_adapter(spec), examples, "1", 1, ignore, patients=patients
@@ -169,7 +170,7 @@ def check_resuming_and_voting(
             np.testing.assert_allclose(resumed.tensors[name], values, atol=spec.training.learning_rate / 10)
     gpu_losses, cpu_losses = (
         learner.evaluate_per_example({"": whole.tensors}, examples, ignore)[""]
-        for learner in (on_gpu, Learner(kind, spec, 1, torch.device("cpu")))
+        for learner in (on_gpu, Learner(kind, spec, ComputeOptions(torch.device("cpu"), 1)))
     )
     np.testing.assert_allclose(gpu_losses, cpu_losses, rtol=0.02, atol=0.01, equal_nan=False)
     (scores,) = on_gpu.score(whole.tensors, examples[:1], ignore, generate=True)
@@ -223,7 +224,11 @@ def test_leakage_is_audited(case: Case, tmp_path: Path) -> None:
     kind = load_kind(spec.data, model_cache.find(spec.base_model, task.model_cache))
     records = load_records(kind, case.rows, task.columns, ignore)
     with expect_gpu_use():
-        assert LeakageAudit(spec, task.model_cache, records, 1).run(None, 1, ignore).members
+        assert (
+            LeakageAudit(spec, task.model_cache, records, ComputeOptions(threads=1))
+            .run(None, 1, ignore)
+            .members
+        )
 
 
 @pytest.mark.parametrize(
@@ -242,7 +247,7 @@ def test_images_with_text_match_the_cpu_and_fit_the_estimate(
     torch.cuda.reset_peak_memory_stats()
     before_bytes, losses = torch.cuda.memory_allocated(), []
     for device in ("cpu", "cuda"):
-        learner = Learner(kind, built.spec, 1, torch.device(device))
+        learner = Learner(kind, built.spec, ComputeOptions(torch.device(device), 1))
         trained = learner.train(parent, examples, "1", 1, lambda *_: None).tensors
         losses.append(learner.score(trained, examples[:1], lambda *_: None, True)[0]["loss_nats"])
     assert losses[1] == pytest.approx(losses[0], rel=0.05)

@@ -11,6 +11,7 @@ from tests.support import simulated_cuda
 from tests.support.chat_task import ChatTask, build_chat_task
 from tests.support.task_specs import changed
 from tests.support.workers import assert_close, ignore
+from tier_local.common.compute import ComputeOptions
 from tier_local.learning.kinds import load_kind
 from tier_local.learning.kinds.language.encoding import Example
 from tier_local.learning.training.learner import Learner
@@ -34,7 +35,9 @@ def load_learner(
         chat.spec, base_model=chat.spec.base_model.model_dump(mode="json") | {"precision": precision}
     )
     return Learner(
-        load_kind(spec.data, chat.model_folder), spec, 1, GPU, micro_batch_tokens=micro_batch_tokens
+        load_kind(spec.data, chat.model_folder),
+        spec,
+        ComputeOptions(GPU, 1, micro_batch_tokens=micro_batch_tokens),
     )
 
 

@@ -10,6 +10,7 @@ from tests.support.chat_task import ChatTask
 from tests.support.local_policies import approve_if_open, policy_fields
 from tests.support.one_hospital import make_site
 from tests.support.task_specs import changed
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.devices import AttnImplementation
 from tier_local.hospital.doctor import hospital_checks
 from tier_local.learning.kinds import load_kind
@@ -69,5 +70,7 @@ def train_on(
         training={"steps": 8, "batch_size": 12, "learning_rate": 0.003, "seed": 1},
     )
     parent = create_initial_adapter(spec.adapter, load_model(folder, "float32", torch.device("cpu")), seed=1)
-    learner = Learner(load_kind(spec.data, folder), spec, 1, torch.device(device), attn_implementation)
+    learner = Learner(
+        load_kind(spec.data, folder), spec, ComputeOptions(torch.device(device), 1, attn_implementation)
+    )
     return learner.train(parent, context.examples, "12345678", 1, lambda *_: None)

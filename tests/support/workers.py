@@ -17,6 +17,7 @@ from contracts.adapter.manifest import Manifest, Tensors
 from tests.support.chat_task import ChatTask
 from tests.support.devices import ADAPTERS, make_hospital
 from tests.support.task_specs import changed
+from tier_local.common.compute import ComputeOptions
 from tier_local.learning.kinds import load_kind
 from tier_local.learning.kinds.language.encoding import Example
 from tier_local.learning.models.language_model import load_model
@@ -111,9 +112,16 @@ class Comparison:
         model = load_model(folder, "float32", torch.device("cpu"))
         self.parent = create_initial_adapter(spec.adapter, model, seed=1)
         self.spec = spec = changed(spec, manifest=Manifest.from_tensors(self.parent).model_dump(mode="json"))
-        self.alone = Learner(load_kind(spec.data, folder), spec, 1, torch.device(group.device_type))
+        self.alone = Learner(
+            load_kind(spec.data, folder), spec, ComputeOptions(torch.device(group.device_type), 1)
+        )
         self.workers = RemoteLearner(
-            group, folder, spec, strategy, None, ignore, micro_batch_tokens=micro_batch_tokens
+            group,
+            folder,
+            spec,
+            strategy,
+            ComputeOptions(torch.device("cpu"), 1, micro_batch_tokens=micro_batch_tokens),
+            ignore,
         )
         random = np.random.default_rng(1)
         self.examples = [

@@ -15,7 +15,6 @@ from pathlib import Path
 from typing import Any, Self
 
 import numpy as np
-import torch
 from numpy.typing import NDArray
 from pydantic import JsonValue, ValidationError
 
@@ -24,7 +23,7 @@ from contracts.adapter.manifest import Tensors
 from contracts.sanitize import quote, quote_all
 from contracts.task import TaskSpec
 from contracts.task.defaults import DraftSettings, merge_settings
-from tier_local.common.devices import select_device
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError, JobFailedError, PolicyRefusalError, as_invalid_input
 from tier_local.extras.kinds import script as kinds
 from tier_local.learning.data.records import Record
@@ -199,8 +198,7 @@ class Script:
             records=dataset.records,
             examples=dataset.examples,
             steps=_TRIAL_STEPS,
-            threads=torch.get_num_threads(),
-            device=select_device("auto"),
+            compute=ComputeOptions(),
             show_output=True,
         )
         with (
@@ -212,7 +210,7 @@ class Script:
     def _report_loss(
         self, spec: TaskSpec, kind: AnyKind, records: list[Record], adapters: dict[str, Tensors]
     ) -> None:
-        learner = Learner(kind, spec, torch.get_num_threads(), select_device("auto"), None)
+        learner = Learner(kind, spec, ComputeOptions())
         losses = learner.evaluate_per_example(adapters, kind.encode(records).examples, lambda *_: None)
         before, after = (float(each.mean()) for each in losses.values())
         self._warn(f"on those records, the script took the voters' loss from {before:.4f} to {after:.4f}")

@@ -743,14 +743,9 @@ class Hospital:
             lease = held.enter_context(closing(GpuLease()))
             lease.acquire(site.state_folder, site.local_device, policy.resources, permit.check, progress)
             device = select_permitted_device(site.local_device, policy.resources)
-            audit = LeakageAudit(
-                spec,
-                site.model_cache,
-                permit.read_raw(),
-                site.threads,
-                device,
-                micro_batch_tokens=site.micro_batch_tokens,
-            )
+            # The attention setting may need the GPUs of workers on other machines.
+            compute = replace(site.build_compute_options(device), attn_implementation=None)
+            audit = LeakageAudit(spec, site.model_cache, permit.read_raw(), compute)
             weakref.finalize(audit, held.pop_all().close)
         return audit
 

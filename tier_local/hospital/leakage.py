@@ -10,6 +10,7 @@ import typer
 
 from collegium.common.cli.output import CommandResult, bad_input, print_status
 from collegium.common.machine.commands import ConfigOption
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.files import DEFAULT_CACHE, USER_CACHE, mmap_copy, read_spec
 from tier_local.common.report import ADAPTER_FILE
 from tier_local.hospital.hospital import Hospital
@@ -62,7 +63,9 @@ def audit_leakage(
             source = f"{hospital.settings.name}, data set {dataset}"
         else:
             records, source = read_records(data / TRAINING_FILE, spec.data), str(data)
-            trial = LeakageAudit(spec, model_cache, records, threads or len(os.sched_getaffinity(0)))
+            trial = LeakageAudit(
+                spec, model_cache, records, ComputeOptions(threads=threads or len(os.sched_getaffinity(0)))
+            )
         result = trial.run(initial, rounds, print_status)
         report.truncate(0)
         report.write(render_report(spec, result, source))

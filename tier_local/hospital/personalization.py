@@ -108,14 +108,7 @@ def personalize(
         )
         device = select_permitted_device(site.local_device, limits)
         initial = task.initial or _recompute_start(kind, spec, task.shared.adapter)
-        trainer = LocalTrainer(
-            kind,
-            spec,
-            site.threads,
-            device,
-            site.attn_implementation,
-            micro_batch_tokens=site.micro_batch_tokens,
-        )
+        trainer = LocalTrainer(kind, spec, site.build_compute_options(device))
         limit_to_free_memory()
         own = SiteExamples(records.training.examples, records.heldout.examples)
         shared, stage = task.shared.adapter, f"training on {describe_device(device)}"

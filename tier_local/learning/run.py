@@ -37,7 +37,7 @@ from contracts.sanitize import describe_validation_error, sanitize_text
 from contracts.task import TaskSpec
 from contracts.validation.results import VALIDATION_FILE, Validation
 from contracts.validation.risks import MIN_EVENTS
-from tier_local.common.devices import select_device
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError
 from tier_local.common.files import DEFAULT_CACHE, make_output_folder, read_input, read_spec
 from tier_local.common.report import ADAPTER_FILE, SPEC_FILE
@@ -614,7 +614,7 @@ class Run:
 
     @cached_property
     def _model(self) -> TaskModel[Any]:
-        return self._kind.load_model(self.spec, select_device("auto"), None)
+        return self._kind.load_model(self.spec, ComputeOptions())
 
     def _find_calibration(self, adapter: str, with_recalibration: bool) -> Calibration | None:
         if not with_recalibration or adapter not in self.adapters:

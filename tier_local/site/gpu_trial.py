@@ -15,6 +15,7 @@ from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.base_model import Precision
 from contracts.task.privacy import DifferentialPrivacy
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.devices import describe_device, has_bfloat16, select_device
 from tier_local.common.errors import InnerRoundError, summarize_error
 from tier_local.learning.data.records import Message, Record
@@ -151,7 +152,7 @@ class _Trials:
         kind = load_kind(spec.data, self._model_folder)
         notes = (_NOTE.format(at, at + 2) * _TIMED_TOKENS for at in range(_BATCH_SIZE))
         examples = kind.encode([Record((Message(role="user", content=each),), 0) for each in notes]).examples
-        return _Run(kind, Learner(kind, spec, self._threads, device), examples)
+        return _Run(kind, Learner(kind, spec, ComputeOptions(device, self._threads)), examples)
 
 
 @dataclass(frozen=True)

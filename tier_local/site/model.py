@@ -119,9 +119,14 @@ def load_model(permit: TaskPermit, cache: SiteCache, start: Tensors, progress: P
             site.log_locally(f"waiting for {plan.settings.world_size} workers to start")
             cache.workers = WorkerGroup(plan, limits, progress.report_waiting)
         # The hospital's own staff should see an error at once, but a server must not (ADR 0069).
-        place, is_for_server = cache.workers or device, isinstance(permit, Permit)
         cache.learner = _create_learner(
-            site, kind, spec, place, progress.report_waiting, catches_errors=is_for_server
+            site,
+            kind,
+            spec,
+            device,
+            cache.workers,
+            progress.report_waiting,
+            catches_errors=isinstance(permit, Permit),
         )
         # Raises if the manifest does not fit the model, while the cause can still be reported.
         cache.learner.with_adapter(start)
@@ -137,7 +142,8 @@ def _create_learner(
     site: SiteFile,
     kind: AnyKind,
     spec: TaskSpec,
-    place: "torch.device | WorkerGroup",
+    device: "torch.device",
+    workers: WorkerGroup | None,
     wait: Callable[[], None],
     *,
     catches_errors: bool,
@@ -146,26 +152,12 @@ def _create_learner(
     from tier_local.learning.training.learner import Learner
     from tier_local.site.workers.remote_learner import RemoteLearner
 
-    if not isinstance(place, WorkerGroup):
-        return Learner(
-            kind,
-            spec,
-            site.threads,
-            place,
-            site.attn_implementation,
-            catches_errors=catches_errors,
-            micro_batch_tokens=site.micro_batch_tokens,
-        )
+    compute = site.build_compute_options(device)
+    if workers is None:
+        return Learner(kind, spec, compute, catches_errors=catches_errors)
     strategy = (site.workers or WorkerSettings()).strategy
     return RemoteLearner(
-        place,
-        kind.model_folder,
-        spec,
-        strategy,
-        site.attn_implementation,
-        wait,
-        catches_errors=catches_errors,
-        micro_batch_tokens=site.micro_batch_tokens,
+        workers, kind.model_folder, spec, strategy, compute, wait, catches_errors=catches_errors
     )
 
 

@@ -4,21 +4,24 @@ import os
 import time
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
 from pydantic import BaseModel, ConfigDict, ValidationError
 
 from contracts.sanitize import describe_validation_error
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.devices import AttnImplementation, DeviceSetting
 from tier_local.common.errors import InvalidInputError, PolicyRefusalError
 from tier_local.common.files import read_input
 from tier_local.common.network import SiteName
 from tier_local.common.rules import Rule
-from tier_local.learning.training.token_budget import DEFAULT_MICRO_BATCH_TOKENS
 from tier_local.privacy.keys import Identity
 from tier_local.site.policy.schema import ROOT_DATASET, Policy, read_policy
 from tier_local.site.workers.agent import WorkerPlan
 from tier_local.site.workers.settings import WorkerSettings
+
+if TYPE_CHECKING:
+    import torch
 
 SITE_LOG_FILE = "site.log"
 MAX_SITE_LOG_BYTES = 16 << 20
@@ -40,7 +43,7 @@ class SiteFile(BaseModel):
     threads: int
     device: DeviceSetting = "auto"
     attn_implementation: AttnImplementation | None = None
-    micro_batch_tokens: int = DEFAULT_MICRO_BATCH_TOKENS
+    micro_batch_tokens: int | None = None
     workers: WorkerSettings | None = None
     """None works in the site's own process."""
     idle_timeout_seconds: float | None = None
@@ -97,6 +100,10 @@ class SiteFile(BaseModel):
     def write(self, path: Path) -> None:
         """Write this object to `path` as JSON."""
         path.write_text(self.model_dump_json(indent=2))
+
+    def build_compute_options(self, device: "torch.device") -> ComputeOptions:
+        """Return the site's options for a model on `device`, to which its `device` setting has resolved."""
+        return ComputeOptions(device, self.threads, self.attn_implementation, self.micro_batch_tokens)
 
     def with_dataset(self, name: str) -> Self:
         """Return these settings with the folder of a data set."""

@@ -169,9 +169,7 @@ class Trainer:
             label_offsets=None if offsets is None else offsets.tolist(),
             # Some inner rounds have one more, but a script reads its arguments only once.
             steps=min(len(self._steps), self._steps.total // spec.training.inner_rounds) or 1,
-            threads=site.threads,
-            device=self._model.device,
-            attn_implementation=site.attn_implementation,
+            compute=site.build_compute_options(self._model.device),
             gpu_memory_fraction=self._permit.read_policy().resources.gpu_memory_fraction,
             show_output=site.log_trainer_output,
         )

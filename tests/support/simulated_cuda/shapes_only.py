@@ -9,7 +9,7 @@ Example:
     def measure(folder: Path) -> int:
         write_hollow_llama(folder, LLAMA_8B)
         with without_arithmetic():
-            Learner(load_kind(spec.data, folder), spec, 1, torch.device("cuda:0")).train(...)
+            Learner(load_kind(spec.data, folder), spec, ComputeOptions(torch.device("cuda:0"), 1)).train(...)
         return torch.cuda.max_memory_allocated()
 
 

@@ -24,7 +24,7 @@ from contracts.spec_model import SpecModel
 from contracts.task import TaskSpec
 from contracts.task.data import ModuleData
 from contracts.validation.statistics import MetricSums
-from tier_local.common.devices import AttnImplementation
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError
 from tier_local.extras.kinds.table_export import LinearPredictor
 from tier_local.extras.kinds.tabular import Categories, Tabular, TabularModel, TabularOptions
@@ -143,11 +143,9 @@ class TabularSurvival(Tabular[SurvivalOptions]):
         """Return a model that starts with the same curve for everyone."""
         return SurvivalModel(list(self._features.values()), self.options)
 
-    def load_model(
-        self, spec: TaskSpec, device: torch.device, attn_implementation: AttnImplementation | None
-    ) -> ModuleModel:
+    def load_model(self, spec: TaskSpec, compute: ComputeOptions) -> ModuleModel:
         """Also tell DP-SGD which weights are the baseline."""
-        model = super().load_model(spec, device, attn_implementation)
+        model = super().load_model(spec, compute)
         model.baseline_hazards = model.adapter.module.get_parameter("baseline.weight")
         return model
 

@@ -14,6 +14,7 @@ from numpy.typing import NDArray
 
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.devices import select_device
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.records import Record, sample_evenly
@@ -161,9 +162,9 @@ class Evaluator:
             self._model = None
             gc.collect()
             own = {"adapter": adapter.settings, "base_model": (adapter.task or spec).base_model}
-            model = self._kind.load_model(spec.model_copy(update=own), device, None)
+            model = self._kind.load_model(spec.model_copy(update=own), ComputeOptions(device))
             return model, adapter.convert(adapter.settings, model.adapter.extract())
-        self._model = self._model or self._kind.load_model(spec, device, None)
+        self._model = self._model or self._kind.load_model(spec, ComputeOptions(device))
         return self._model, adapter.tensors if isinstance(adapter, SavedAdapter) else adapter
 
     def _calibrate(self, name: str) -> list[Any]:

@@ -17,7 +17,6 @@ from itertools import chain, count
 from pathlib import Path
 
 import numpy as np
-import torch
 from jinja2 import Environment, PackageLoader, StrictUndefined
 from numpy.typing import NDArray
 from pydantic import BaseModel
@@ -28,6 +27,7 @@ from contracts.protocol.terms import DEFAULT_ROUNDS
 from contracts.task import TaskSpec
 from contracts.task.privacy import DEFAULT_DELTA, PrivacyUnit
 from contracts.task.training import BUILTIN_TRAINER
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError, JobFailedError
 from tier_local.learning.data.records import Message, Record, group_by_unit
 from tier_local.learning.kinds import load_kind
@@ -95,11 +95,9 @@ class LeakageAudit:
         spec: The task.
         cache: The folder of base models.
         records: The hospital's training records.
-        threads: CPU threads for PyTorch.
-        device: Default: the first GPU if there is one.
+        compute: Where and how to train.
         seed: Chooses the targets, the coins and the secrets. DP-SGD's randomness is always fresh.
         canary_copies: For each canary, the number of records that contain its secret.
-        micro_batch_tokens: See `Learner`.
 
     Raises:
         InvalidInputError: There are too few patients, or the task has a plugin's trainer or a wrong ε.
@@ -110,12 +108,10 @@ class LeakageAudit:
         spec: TaskSpec,
         cache: Path,
         records: Sequence[Record],
-        threads: int,
-        device: torch.device | None = None,
+        compute: ComputeOptions,
         *,
         seed: int | None = None,
         canary_copies: Sequence[int] = DEFAULT_CANARY_COPIES,
-        micro_batch_tokens: int | None = None,
     ) -> None:
         if spec.training.trainer != BUILTIN_TRAINER:
             raise InvalidInputError("an audit cannot run a plugin's trainer")
@@ -140,7 +136,7 @@ class LeakageAudit:
         examples, indices = list(chain(*self._trained)), count()
         self._patients = [[next(indices) for _ in unit] for unit in self._trained]
         self._examples = with_offsets(examples, draw_offsets(spec, examples, self._patients))
-        self._learner = Learner(self._kind, spec, threads, device, micro_batch_tokens=micro_batch_tokens)
+        self._learner = Learner(self._kind, spec, compute)
         self._optimizer: OptimizerState | None = None
 
     def run(

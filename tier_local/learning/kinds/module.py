@@ -32,7 +32,8 @@ from contracts.task.compatibility import Feature, find_conflict
 from contracts.task.data import ModuleData, get_label_shares
 from contracts.task.defaults import DraftSettings, merge_settings
 from contracts.task.draft import Draft
-from tier_local.common.devices import AttnImplementation, upload
+from tier_local.common.compute import ComputeOptions
+from tier_local.common.devices import upload
 from tier_local.common.errors import (
     InvalidInputError,
     PluginError,
@@ -305,7 +306,7 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
         if 2 * len(examples) < len(rows):
             raise InvalidInputError(f"most records are not usable: {rejected.most_common(1)[0][0]}")
         require_enough_patients(len(examples), rejected)
-        model = self.load_model(draft.to_spec(), torch.device("cpu"), None)
+        model = self.load_model(draft.to_spec(), ComputeOptions(torch.device("cpu")))
         model.backward(with_offsets(examples[:2], compute_offsets(self, examples)), np.ones(2))
         if (baseline_nats := self.estimate_baseline(examples)) is None:
             losses_N = torch.cat([losses for *_, losses in model.predict(None, examples)])
@@ -349,11 +350,9 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
             return None
         return ArrayExample(_to_array(arrays[0]), _to_array(arrays[1]), stratum)
 
-    def load_model(
-        self, spec: TaskSpec, device: torch.device, attn_implementation: AttnImplementation | None
-    ) -> "ModuleModel":
-        """Build the model from the task's seed. `attn_implementation` concerns causal language models."""
-        return ModuleModel(self, spec, device)
+    def load_model(self, spec: TaskSpec, compute: ComputeOptions) -> "ModuleModel":
+        """Build the model from the task's seed."""
+        return ModuleModel(self, spec, compute.device)
 
     def create_initial_adapter(self, draft: TaskSpec) -> Tensors:
         """Return the untrained model's weights."""

@@ -26,7 +26,7 @@ from contracts.errors import ProtocolError
 from contracts.sanitize import sanitize_excerpt
 from contracts.task import TaskSpec
 from contracts.task.training import PLACEHOLDER
-from tier_local.common.devices import AttnImplementation
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InnerRoundError, JobFailedError, PolicyRefusalError, explain_gpu_error
 from tier_local.common.rules import Rule
 from tier_local.learning.data.records import Record
@@ -37,7 +37,7 @@ from tier_local.learning.plugins.store import Plugin
 from tier_local.learning.training.task_model import AnyExample, ModelLoader
 
 if TYPE_CHECKING:
-    import torch
+    pass
 
 _RECORDS_FILE, _VALIDATION_FILE = "train.jsonl", "valid.jsonl"
 """In the trainer's own folder. It has no access to the site's files."""
@@ -64,10 +64,8 @@ class TrainerSetup:
     records: Sequence[Record]
     examples: Sequence[AnyExample]
     steps: int
-    threads: int
-    device: "torch.device"
+    compute: ComputeOptions
     label_offsets: Sequence[float] | None = None
-    attn_implementation: AttnImplementation | None = None
     gpu_memory_fraction: float | None = None
     show_output: bool = False
 
@@ -116,7 +114,7 @@ class TrainerProcess:
         spec, parent, converter = self.setup.spec, inner_round.parent, None
         is_function = self._plugin.wheel.trainers[spec.training.trainer].interface == "function"
         if spec.adapter.method == "full" and not is_function:
-            converter = self._kind.load_model(spec, torch.device("cpu"), None).adapter
+            converter = self._kind.load_model(spec, ComputeOptions(torch.device("cpu"))).adapter
             parent = converter.to_state_dict(parent)
         prefixed = {spec.training.trainer_key_prefix + name: each for name, each in parent.items()}
         tensors = self._exchange(inner_round, prefixed, progress, is_probe=False)
@@ -233,16 +231,17 @@ def _write_inputs(
     context = {
         "task": json.loads(spec.canonical_bytes()),
         "args": [PLACEHOLDER.sub(lambda found: str(values[found[1]]), each) for each in args],
-        **{
-            name: getattr(setup, name) for name in ("site", "threads", "attn_implementation", "label_offsets")
-        },
+        "site": setup.site,
+        "threads": setup.compute.threads,
+        "attn_implementation": setup.compute.attn_implementation,
+        "label_offsets": setup.label_offsets,
     }
     return vars(entry) | {
         "context": context,
         "code_folder": plugin.code_folder,
         "folder": folder,
         "model_folder": model_folder,
-        "device": setup.device.type,
+        "device": setup.compute.device.type,
         "gpu_memory_fraction": setup.gpu_memory_fraction,
         "records_file": files[_RECORDS_FILE],
         "arrays_file": files["arrays"],
@@ -300,8 +299,8 @@ class _Connection:
             read=[plugin.folder],
             model_folder=described["model_folder"],
             scratch_folder=folder,
-            gpu_index=(setup.device.index or 0) if setup.device.type == "cuda" else None,
-            threads=setup.threads,
+            gpu_index=(setup.compute.device.index or 0) if setup.compute.device.type == "cuda" else None,
+            threads=setup.compute.threads,
             stdout=self._output if setup.show_output else subprocess.DEVNULL,
             pass_fds=tuple(descriptors.values()),
         )

@@ -21,6 +21,7 @@ from contracts.digests import sha256_digest
 from contracts.task import TaskSpec
 from contracts.task.data import predicts_risk
 from contracts.task.training import Schedule, StepRange
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.records import Record
 from tier_local.learning.data.tables import DataSource
@@ -124,7 +125,7 @@ class _Trial:
         return self.train()
 
     def load_learner(self) -> Learner:
-        return Learner(self.kind, self.spec, torch.get_num_threads(), torch.device("cpu"))
+        return Learner(self.kind, self.spec, ComputeOptions(torch.device("cpu"), torch.get_num_threads()))
 
     def train(self) -> Tensors:
         steps = StepRange(0, self.steps, self.steps)

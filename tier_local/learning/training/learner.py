@@ -27,11 +27,10 @@ from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.task import TaskSpec
 from contracts.task.data import get_strata
 from contracts.task.training import StepRange, Training
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.devices import (
-    AttnImplementation,
     configure_determinism,
     measure_peak_bytes,
-    select_device,
 )
 from tier_local.learning.training import dp_sgd
 from tier_local.learning.training.attached_adapter import to_numpy
@@ -97,33 +96,22 @@ class Learner:
     Args:
         kind: The task's kind, which supplies the model.
         spec: The task.
-        threads: Number of CPU threads for PyTorch.
-        device: The device for the model. Default: the first GPU if there is one, else the CPU.
-        attn_implementation: How to compute attention. Default: Transformers' choice.
+        compute: The device, the threads, the attention implementation and the limit on a pass.
         catches_errors: Treat an error in an example's loss or gradient like a value that is not finite,
             as a site must in a server's job. `pop_errors` reports the causes.
-        micro_batch_tokens: Replaces the initial token budget of a model that has one.
     """
 
     def __init__(
-        self,
-        kind: ModelLoader[Any],
-        spec: TaskSpec,
-        threads: int,
-        device: torch.device | None = None,
-        attn_implementation: AttnImplementation | None = None,
-        *,
-        catches_errors: bool = False,
-        micro_batch_tokens: int | None = None,
+        self, kind: ModelLoader[Any], spec: TaskSpec, compute: ComputeOptions, *, catches_errors: bool = False
     ) -> None:
-        torch.set_num_threads(threads)
-        self.device = device or select_device("auto")
+        torch.set_num_threads(compute.threads)
+        self.device = compute.device
         configure_determinism(self.device)
         self._kind, self._spec = kind, spec
         self._boundary = ErrorBoundary(is_strict=not catches_errors)
-        self.model = self._load(kind, attn_implementation)
-        if micro_batch_tokens is not None and self.model.budget.max_tokens is not None:
-            self.model.budget.max_tokens = micro_batch_tokens
+        self.model = self._load(kind, compute)
+        if compute.micro_batch_tokens is not None and self.model.budget.max_tokens is not None:
+            self.model.budget.max_tokens = compute.micro_batch_tokens
         self._adapter = self.model.adapter
         self._weights_S: NDArray[np.float64] = np.ones(0)
         self._loss_scaler = LossScaler(list(self._adapter.parameters.values()), self.model.dtype)
@@ -610,8 +598,8 @@ class Learner:
             examples = with_offsets(examples, offsets_S)
         return self.model.prepare_training(examples, needed, round_steps * self._spec.training.batch_size)
 
-    def _load(self, kind: ModelLoader[Any], attn_implementation: AttnImplementation | None) -> TaskModel[Any]:
-        return kind.load_model(self._spec, self.device, attn_implementation)
+    def _load(self, kind: ModelLoader[Any], compute: ComputeOptions) -> TaskModel[Any]:
+        return kind.load_model(self._spec, compute)
 
 
 def batch_seed(task_seed: int, site: str, parent_digest: str, round_number: int) -> str:

@@ -14,13 +14,12 @@ from functools import cache, partial
 from typing import Any
 
 import numpy as np
-import torch
 from numpy.typing import NDArray
 
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.training import Schedule, StepRange, Training
-from tier_local.common.devices import AttnImplementation
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.files import mmap_chunks
 from tier_local.learning.training.label_offsets import compute_offsets, with_offsets
 from tier_local.learning.training.learner import Learner
@@ -47,20 +46,9 @@ class LocalTrainer:
         model: The loaded model, which an evaluator can share.
     """
 
-    def __init__(
-        self,
-        kind: ModelLoader[Any],
-        spec: TaskSpec,
-        threads: int,
-        device: torch.device | None = None,
-        attn_implementation: AttnImplementation | None = None,
-        *,
-        micro_batch_tokens: int | None = None,
-    ) -> None:
+    def __init__(self, kind: ModelLoader[Any], spec: TaskSpec, compute: ComputeOptions) -> None:
         self._kind, self._spec = kind, spec.model_copy(update={"privacy": None})
-        self._learner = Learner(
-            kind, self._spec, threads, device, attn_implementation, micro_batch_tokens=micro_batch_tokens
-        )
+        self._learner = Learner(kind, self._spec, compute)
         self.model = self._learner.model
 
     def train(

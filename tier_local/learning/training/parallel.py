@@ -21,7 +21,7 @@ from torch import Tensor, distributed
 
 from contracts.adapter.manifest import Tensors
 from contracts.task.compatibility import Feature, find_conflict
-from tier_local.common.devices import AttnImplementation
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.training.learner import Learner
 from tier_local.learning.training.task_model import (
@@ -149,13 +149,11 @@ class ShardedLearner(ReplicatedLearner):
     reduce its token budget.
     """
 
-    def _load(
-        self, kind: ModelLoader[Any], attn_implementation: AttnImplementation | None
-    ) -> ShardedModel[Any]:
+    def _load(self, kind: ModelLoader[Any], compute: ComputeOptions) -> ShardedModel[Any]:
         if conflict := find_conflict(self._spec.features | {Feature.FSDP: True}):
             raise InvalidInputError(str(conflict))
         self._boundary.is_strict = True
-        self._sharded = kind.load_sharded_model(self._spec, self.device, attn_implementation)
+        self._sharded = kind.load_sharded_model(self._spec, compute)
         self._sharded.budget.is_fixed = True
         return self._sharded
 

@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.data import Data
-from tier_local.common.devices import AttnImplementation
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.training.token_budget import TokenBudget
 
@@ -180,9 +180,7 @@ class ModelLoader(ABC, Generic[ExampleT]):
         return None
 
     @abstractmethod
-    def load_model(
-        self, spec: TaskSpec, device: torch.device, attn_implementation: AttnImplementation | None
-    ) -> TaskModel[ExampleT]:
+    def load_model(self, spec: TaskSpec, compute: ComputeOptions) -> TaskModel[ExampleT]:
         """Load the model onto a device. Raises `InvalidInputError` if it does not fit the task."""
 
     def score_examples(
@@ -208,8 +206,6 @@ class ModelLoader(ABC, Generic[ExampleT]):
         losses = model.evaluate({"model": adapter}, examples, progress, separately=separately)
         return [{LOSS: float(each)} for each in losses["model"]]
 
-    def load_sharded_model(
-        self, spec: TaskSpec, device: torch.device, attn_implementation: AttnImplementation | None
-    ) -> ShardedModel[ExampleT]:
+    def load_sharded_model(self, spec: TaskSpec, compute: ComputeOptions) -> ShardedModel[ExampleT]:
         """Load this rank's shard of the model. Raises `InvalidInputError` if it cannot be sharded."""
         raise InvalidInputError(f"a {spec.data.kind} model cannot be sharded")

@@ -25,7 +25,8 @@ from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.training import StepRange
 from tier_local.common import wire
-from tier_local.common.devices import AttnImplementation, describe_device
+from tier_local.common.compute import ComputeOptions
+from tier_local.common.devices import describe_device
 from tier_local.common.errors import (
     InnerRoundError,
     InvalidInputError,
@@ -136,9 +137,8 @@ class RankWorker:
         folder: str | None,
         spec: str,
         strategy: Parallelism,
-        attn_implementation: AttnImplementation | None,
+        compute: dict[str, Any],
         catches_errors: bool,
-        micro_batch_tokens: int | None,
     ) -> None:
         """Load the base model in `folder` for the task whose JSON is `spec`."""
         from tier_local.learning.training.learner import Learner
@@ -152,13 +152,7 @@ class RankWorker:
         learner: type[Learner] = parallel if self._world_size > 1 else Learner
         self._kind = load_kind(task.data, path, find_kind_plugin(task, self._plan.model_cache))
         self._learner = learner(
-            self._kind,
-            task,
-            self._plan.threads,
-            self._device,
-            attn_implementation,
-            catches_errors=catches_errors,
-            micro_batch_tokens=micro_batch_tokens,
+            self._kind, task, ComputeOptions(self._device, **compute), catches_errors=catches_errors
         )
 
     def with_adapter(self, tensors: Tensors) -> None:

@@ -11,7 +11,7 @@ from numpy.typing import NDArray
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.training import StepRange
-from tier_local.common.devices import AttnImplementation
+from tier_local.common.compute import ComputeOptions
 from tier_local.learning.training.learner import Learner, TrainedAdapter
 from tier_local.learning.training.scoring import StratumSums
 from tier_local.learning.training.task_model import AnyExample, ProgressCallback, Scores
@@ -38,10 +38,9 @@ class RemoteLearner:
         model_folder: Folder of the base model; the same path on every machine.
         spec: The task.
         strategy: Whether to replicate or to shard the model.
-        attn_implementation: How to compute attention, or None for Transformers' choice.
+        compute: The options of every worker, except that each has its own device.
         check_cancelled: Called while the model loads. May raise.
         catches_errors: See `Learner`.
-        micro_batch_tokens: See `Learner`.
     """
 
     def __init__(
@@ -50,11 +49,10 @@ class RemoteLearner:
         model_folder: Path | None,
         spec: TaskSpec,
         strategy: Parallelism,
-        attn_implementation: AttnImplementation | None,
+        compute: ComputeOptions,
         check_cancelled: Callable[[], None],
         *,
         catches_errors: bool = False,
-        micro_batch_tokens: int | None = None,
     ) -> None:
         self._group, self._training = group, spec.training
         self._examples: dict[str, list[AnyExample]] = {}
@@ -62,9 +60,8 @@ class RemoteLearner:
             "folder": model_folder and str(model_folder),
             "spec": spec.canonical_bytes().decode(),
             "strategy": strategy,
-            "attn_implementation": attn_implementation,
+            "compute": compute.dump_without_device(),
             "catches_errors": catches_errors,
-            "micro_batch_tokens": micro_batch_tokens,
         }
         group.call("load", arguments, check_cancelled)
 

@@ -28,6 +28,7 @@ from tests.integration.tier_local.learning.kinds.language.test_export import run
 from tests.support.local_world import draft, write_records
 from tests.support.task_specs import changed
 from tier_local.cli import run as cli
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.records import read_records
 from tier_local.learning.kinds import load_kind
@@ -95,7 +96,7 @@ def trained_task(tmp_path_factory: pytest.TempPathFactory) -> TrainedTask:
     words = ["pain", "fever", "a cough", "a rash", "no sleep", "a cold", "itching", "worry"]
     found.records.write_text("\n".join(map(record, words)))
     encoder = Encoder(load_tokenizer(found.model), spec.data)
-    learner = Learner(load_kind(spec.data, found.model), spec, threads=1)
+    learner = Learner(load_kind(spec.data, found.model), spec, ComputeOptions(threads=1))
     initial_adapter = spec.manifest.decode((folder / "task" / "adapter.safetensors").read_bytes())
     examples = encoder.encode(read_records(found.records, spec.data)).examples
     trained = learner.train(initial_adapter, examples, "seed", 1, lambda *_: None)

@@ -18,6 +18,7 @@ from tests.integration.tier_local.learning.training.test_saved_adapter import (
     save_base,
 )
 from tests.support.workers import ignore
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.kinds.base import ExportOptions
 from tier_local.learning.training.learner import Learner
@@ -111,7 +112,7 @@ def test_lora_on_the_head_has_pefts_gradient_and_merges(
     }
     # Its targets take more than one chunk of logits.
     examples = kind.encode(task.check([ROWS[0] | {"completion": "Rest. " * 14}]).records).examples
-    learner = Learner(kind, run.spec, 1)
+    learner = Learner(kind, run.spec, ComputeOptions(threads=1))
     found = learner.compute_gradient(tensors, examples, [0], ignore).tensors
     inputs = {name: torch.tensor([ids]) for name, ids in examples[0].to_json().items()}
     outputs = learner.with_adapter(tensors)(**inputs)

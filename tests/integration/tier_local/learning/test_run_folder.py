@@ -17,6 +17,7 @@ import collegium
 from collegium import InvalidInputError, Run
 from deploy.demo import random_llama
 from tier_local.cli.run import evaluate_app, predict_app
+from tier_local.common.compute import ComputeOptions
 from tier_local.learning.evaluation import intervals
 from tier_local.learning.run import RoundSummary
 from tier_local.learning.tasks.check import load_records
@@ -79,7 +80,9 @@ def test_every_kind_resamples_patients_and_agrees_with_votes_and_predictions(
 
     kind = task.load_kind()
     examples = kind.encode(load_records(kind, rows, task.columns)).examples
-    sums = Learner(kind, run.spec, 1).evaluate({"model": run.load_adapter()}, examples, lambda *_: None)
+    sums = Learner(kind, run.spec, ComputeOptions(threads=1)).evaluate(
+        {"model": run.load_adapter()}, examples, lambda *_: None
+    )
     assert loss.value == pytest.approx(sums["model"].loss_nats(1), rel=1e-5)
 
     if case == "chat":

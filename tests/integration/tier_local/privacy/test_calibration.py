@@ -18,6 +18,7 @@ from tests.support.exports import run_onnx
 from tests.support.kind_data import Rows
 from tests.support.task_specs import changed
 from tests.support.workers import ignore
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.kinds.module import ArrayExample
 from tier_local.learning.tasks.check import load_records
@@ -48,7 +49,7 @@ def task() -> collegium.Task:
 
 def load(task: collegium.Task, rows: Rows) -> tuple[Learner, Sequence[ArrayExample]]:
     kind = task.load_kind()
-    return Learner(kind, task.spec, 1), kind.encode(load_records(kind, rows)).examples
+    return Learner(kind, task.spec, ComputeOptions(threads=1)), kind.encode(load_records(kind, rows)).examples
 
 
 def test_the_exported_model_has_the_true_risks(task: collegium.Task, tmp_path: Path) -> None:
@@ -124,11 +125,11 @@ def test_a_plugins_model_needs_a_bias_for_its_logits(
 ) -> None:
     kind, hidden, last = task.load_kind(), torch.nn.Linear(3, 2), torch.nn.Linear(2, 2)
     monkeypatch.setattr(kind, "build_model", lambda: torch.nn.Sequential(hidden, last))
-    assert Learner(kind, task.spec, 1).model.calibrated_bias is last.bias
+    assert Learner(kind, task.spec, ComputeOptions(threads=1)).model.calibrated_bias is last.bias
     monkeypatch.setattr(kind, "build_model", lambda: torch.nn.Linear(3, 2, bias=False))
     with pytest.raises(InvalidInputError, match=r"privacy\.calibrated"):
-        Learner(kind, task.spec, 1)
-    Learner(kind, task.update(privacy={"calibrated": False}).spec, 1)
+        Learner(kind, task.spec, ComputeOptions(threads=1))
+    Learner(kind, task.update(privacy={"calibrated": False}).spec, ComputeOptions(threads=1))
 
 
 def test_a_regression_cannot_be_calibrated() -> None:

@@ -22,6 +22,7 @@ from tests.support.kind_tasks import DraftedTask
 from tests.support.local_policies import make_private
 from tests.support.task_specs import changed
 from tests.support.workers import LORA, ignore
+from tier_local.common.compute import ComputeOptions
 from tier_local.learning.kinds import load_kind
 from tier_local.learning.kinds.language.encoding import Example
 from tier_local.learning.kinds.module import ArrayExample
@@ -72,7 +73,7 @@ def load_learner(
 ) -> Learner:
     base_model = chat.spec.base_model.model_dump(mode="json") | {"precision": precision}
     spec = make_private(changed(chat.spec, adapter=METHODS[method], base_model=base_model, **sections))
-    learner = Learner(load_kind(spec.data, folder or chat.model_folder), spec, 1)
+    learner = Learner(load_kind(spec.data, folder or chat.model_folder), spec, ComputeOptions(threads=1))
     random, tensors = np.random.default_rng(1), learner.model.adapter.extract()
     learner.with_adapter(None)
     learner.with_adapter(
@@ -167,7 +168,7 @@ def test_sensitivity_of_other_kinds(case: str, tmp_path: Path) -> None:
     task = DraftedTask(tmp_path, name, make_rows(60), options, **changes)
     kind = load_kind(task.spec.data, model_cache.find(task.spec.base_model, tmp_path / "models"))
     examples = kind.encode(load_records(kind, task.rows)).examples
-    learner = Learner(kind, make_private(task.spec, max_steps=1000), 1)
+    learner = Learner(kind, make_private(task.spec, max_steps=1000), ComputeOptions(threads=1))
     assert_sensitivity(learner, examples)
     assert kind.build_synthetic_example(0) is not None
     for with_gradient in (True, False):
@@ -269,6 +270,8 @@ def test_a_one_run_audit_stays_below_epsilon(
     patients = [[index] * 3 for index in range(len(examples))]
     parent = {"weight": np.zeros((2, targets), np.float32)}
     weight = (
-        Learner(kind, spec, 1).train(parent, examples, "", 1, ignore, patients=patients).tensors["weight"]
+        Learner(kind, spec, ComputeOptions(threads=1))
+        .train(parent, examples, "", 1, ignore, patients=patients)
+        .tensors["weight"]
     )
     assert (bound_epsilon((weight[1] - weight[0])[None], is_member, 1e-5) < 2) == has_noise

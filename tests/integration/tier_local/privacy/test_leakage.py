@@ -11,6 +11,7 @@ from tests.support.kind_tasks import DraftedTask, Site, run
 from tests.support.local_world import draft, make_world
 from tests.support.one_hospital import CHAT
 from tests.support.replies import decode_refusal_rule, decode_success
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.files import read_spec
 from tier_local.common.rules import Rule
 from tier_local.learning.data.records import Message, Record
@@ -84,7 +85,9 @@ def test_an_audit_extracts_memorized_secrets(tmp_path: Path, kind: str) -> None:
         ["user", "assistant"][: 1 + (kind == "chat")],
     )
     records = [Record(tuple(Message(role=role, content=f"n{at}") for role in roles), 0) for at in range(40)]
-    audit = LeakageAudit(spec, world.model_cache, records, 1, seed=1, canary_copies=[40])
+    audit = LeakageAudit(
+        spec, world.model_cache, records, ComputeOptions(threads=1), seed=1, canary_copies=[40]
+    )
     assert (
         audit.attack(
             spec.manifest.decode((tmp_path / "adapter.safetensors").read_bytes()), 0

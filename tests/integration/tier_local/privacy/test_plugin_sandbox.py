@@ -22,6 +22,7 @@ from tests.support.plugins import make_kind_wheel, make_wheel
 from tests.support.processes import read_command_line
 from tests.support.simulated_network import TABLE, SimulatedNetwork
 from tests.support.workers import ignore
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InnerRoundError, InvalidInputError, PluginError
 from tier_local.hospital.hospital import Hospital
 from tier_local.learning.data.records import Record
@@ -143,7 +144,10 @@ def test_the_sandbox_changes_no_result(tmp_path: Path) -> None:
     task = create_task(tmp_path, code).update(training={"micro_batch_size": 6})
     spec, results = task.build(tmp_path / "task").spec, []
     for kind in (task.load_kind(), task.load_own_kind()):
-        learner, examples = Learner(kind, spec, 1, torch.device("cpu")), kind.encode(RECORDS).examples
+        learner, examples = (
+            Learner(kind, spec, ComputeOptions(torch.device("cpu"), 1)),
+            kind.encode(RECORDS).examples,
+        )
         trained = learner.train(kind.create_initial_adapter(spec), examples, "seed", 1, ignore).tensors
         losses = learner.evaluate_per_example({"trained": trained, "base": None}, examples, ignore)
         results.append([spec.manifest.encode(trained), *(each.tobytes() for each in losses.values())])
@@ -233,7 +237,7 @@ def test_a_crash_or_a_forged_response_counts_as_zero_and_the_rest_is_clipped(
     hostile: tuple[Any, TaskSpec], value: int, dropped: int
 ) -> None:
     kind, spec = hostile
-    model = kind.load_model(spec, torch.device("cpu"), None)
+    model = kind.load_model(spec, ComputeOptions(torch.device("cpu")))
     start, patients = model.adapter.extract(), [[each] for each in encode(kind, value, 1, 1)]
     assert dp_sgd.sum_clipped_gradients(model, patients, 0.5, 8, ignore, ErrorBoundary()) == dropped
     norm = torch.nn.utils.get_total_norm([each.grad for each in model.adapter.list_trainable()])
@@ -243,7 +247,10 @@ def test_a_crash_or_a_forged_response_counts_as_zero_and_the_rest_is_clipped(
 
 def test_a_kind_cannot_turn_the_noise_off(hostile: tuple[Any, TaskSpec]) -> None:
     kind, spec = hostile
-    learner, start = Learner(kind, spec, 1, torch.device("cpu")), kind.create_initial_adapter(spec)
+    learner, start = (
+        Learner(kind, spec, ComputeOptions(torch.device("cpu"), 1)),
+        kind.create_initial_adapter(spec),
+    )
     # All its gradients are zero, so only noise can move a weight.
     trained = learner.train(start, encode(kind, 83), "seed", 1, ignore, patients=[[0]]).tensors
     assert all((np.abs(trained[name] - start[name]) > 1e-5).all() for name in start)

@@ -13,6 +13,7 @@ from contracts.task.communication import count_hospital_bytes
 from deploy.demo import random_llama
 from tests.support.kind_data import Rows
 from tests.support.transfers import record_transfers
+from tier_local.common.compute import ComputeOptions
 from tier_local.learning.training import dp_sgd
 from tier_local.learning.training.error_boundary import ErrorBoundary
 from tier_local.learning.training.initial_adapter import LORA_A
@@ -60,7 +61,7 @@ def test_a_patients_gradient_is_as_long_as_their_error(
     task: collegium.Task, start: collegium.Run, micro_batch_size: int
 ) -> None:
     task, rows = task.update(training={"micro_batch_size": micro_batch_size}), make_rows(2, 1)
-    learner = Learner(kind := task.load_kind(), task.spec, 1)
+    learner = Learner(kind := task.load_kind(), task.spec, ComputeOptions(threads=1))
     learner.with_adapter(start.load_adapter("federated"))
     examples = kind.encode(task.check(rows).records).examples
     rare, common = predict_rare(start, rows)

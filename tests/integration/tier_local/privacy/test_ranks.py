@@ -25,6 +25,7 @@ from tests.support.local_policies import make_private
 from tests.support.paths import REPOSITORY
 from tests.support.task_specs import changed
 from tests.support.workers import ignore
+from tier_local.common.compute import ComputeOptions
 from tier_local.learning.kinds import load_kind
 from tier_local.learning.training.learner import Learner
 from tier_local.learning.training.parallel import ReplicatedLearner
@@ -65,7 +66,9 @@ def run_rank(folder: Path, model_folder: Path) -> None:
             training=plain.training.model_dump() | training,
         )
         torch.manual_seed(1)
-        learner = ReplicatedLearner(load_kind(spec.data, model_folder), make_private(spec, sample_rate=1), 1)
+        learner = ReplicatedLearner(
+            load_kind(spec.data, model_folder), make_private(spec, sample_rate=1), ComputeOptions(threads=1)
+        )
         assert measure_sensitivity(learner) == pytest.approx([CLIP_NORM] * 2, rel=1e-4), case
     torch.distributed.destroy_process_group()
 

@@ -14,6 +14,7 @@ from tests.support.local_world import LocalWorld, make_world, write_records
 from tests.support.replies import decode_refusal_rule
 from tests.support.training_site import TrainingSite
 from tests.support.world_network import WorldNetwork
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.rules import Rule
 from tier_local.learning.kinds import load_kind
 from tier_local.learning.kinds.language.encoding import Example
@@ -58,7 +59,11 @@ def test_result_matches_central_training_on_the_joined_batches(
     # The first hospital's 40 examples are capped at 25, and the second has 20.
     joined = [5 * [*large] + 4 * [*small] for large, small in zip(batches[::2], batches[1::2], strict=True)]
     monkeypatch.setattr(learner, "infinite_batches", lambda *_: iter(joined))
-    loaded = Learner(load_kind(spec.data, model_cache.find(spec.base_model, world.model_cache)), spec, 1)
+    loaded = Learner(
+        load_kind(spec.data, model_cache.find(spec.base_model, world.model_cache)),
+        spec,
+        ComputeOptions(threads=1),
+    )
     examples = list(dict.fromkeys(example for batch in joined for example in batch))
     central = loaded.train(network.parent.adapter, examples, "", 2, lambda *_: None).tensors
     for name, expected in central.items():

@@ -27,7 +27,7 @@ from contracts.task.data import (
 )
 from contracts.task.defaults import DraftSettings
 from contracts.task.training import BUILTIN_TRAINER
-from tier_local.common.devices import AttnImplementation, select_device
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.records import InvalidRecordError, Message, Record, RecordReader, sample_evenly
 from tier_local.learning.data.row_files import RowFile
@@ -175,20 +175,16 @@ class CausalLm(TaskKind[Example]):
         """Return an example of `max_tokens` tokens."""
         return self.encoder.build_synthetic_example(stratum)
 
-    def load_model(
-        self, spec: TaskSpec, device: torch.device, attn_implementation: AttnImplementation | None
-    ) -> CausalLmModel:
+    def load_model(self, spec: TaskSpec, compute: ComputeOptions) -> CausalLmModel:
         """Load the base model, and attach the task's adapter."""
-        return CausalLmModel(self.model_folder, spec, self.encoder, device, attn_implementation)
+        return CausalLmModel(self.model_folder, spec, self.encoder, compute)
 
-    def load_sharded_model(
-        self, spec: TaskSpec, device: torch.device, attn_implementation: AttnImplementation | None
-    ) -> ShardedModel[Example]:
+    def load_sharded_model(self, spec: TaskSpec, compute: ComputeOptions) -> ShardedModel[Example]:
         """Load this rank's shard of each frozen block."""
         # Imported late, because only workers need FSDP.
         from tier_local.learning.kinds.language.sharded_model import ShardedCausalLmModel
 
-        return ShardedCausalLmModel(self.model_folder, spec, self.encoder, device, attn_implementation)
+        return ShardedCausalLmModel(self.model_folder, spec, self.encoder, compute)
 
     def create_initial_adapter(self, draft: TaskSpec) -> Tensors:
         """Load the base model on the CPU, and return a new adapter for it."""
@@ -212,7 +208,7 @@ class CausalLm(TaskKind[Example]):
         else:
             whole = self.encode(public_init.read_public_texts(public_texts, draft.data)).examples
             examples = [window for each in whole for window in self.split_example(each)]
-        model = self.load_model(draft, select_device("auto"), None)
+        model = self.load_model(draft, ComputeOptions())
         adapter = public_init.initialize_from_texts(model, adapter, examples)
         if draft.is_calibrated and draft.adapter.freeze_a and (shares := get_label_shares(draft.data)):
             return public_init.start_at_label_shares(model, adapter, examples, shares)

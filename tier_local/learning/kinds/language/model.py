@@ -25,7 +25,8 @@ from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.adapter import Lora
 from contracts.task.data import get_label_shares, require_language_data
-from tier_local.common.devices import AttnImplementation, upload
+from tier_local.common.compute import ComputeOptions
+from tier_local.common.devices import upload
 from tier_local.learning.kinds.language.activation_cache import (
     ActivationCache,
     Groups,
@@ -72,21 +73,13 @@ class CausalLmModel(TaskModel[Example]):
         folder: Local folder of the base model.
         spec: The task.
         encoder: The task's encoder, which provides the label tokens.
-        device: The device for the model.
-        attn_implementation: How to compute attention; None leaves it to Transformers.
+        compute: The device and the attention implementation.
     """
 
-    def __init__(
-        self,
-        folder: Path,
-        spec: TaskSpec,
-        encoder: Encoder,
-        device: torch.device,
-        attn_implementation: AttnImplementation | None,
-    ) -> None:
-        self._spec, self._encoder, self.device = spec, encoder, device
+    def __init__(self, folder: Path, spec: TaskSpec, encoder: Encoder, compute: ComputeOptions) -> None:
+        self._spec, self._encoder, self.device = spec, encoder, compute.device
         self._objective = build_objective(encoder, get_label_shares(spec.data))
-        model, self.adapter = self._load(folder, device, attn_implementation)
+        model, self.adapter = self._load(folder, compute)
         self.dtype, self.budget = model.dtype, TokenBudget(DEFAULT_MICRO_BATCH_TOKENS)
         images, precision = encoder.images, spec.base_model.precision
         self.vision_tower = VisionTower(model, images, precision) if images else None
@@ -326,9 +319,11 @@ class CausalLmModel(TaskModel[Example]):
         )
 
     def _load(
-        self, folder: Path, device: torch.device, attn_implementation: AttnImplementation | None
+        self, folder: Path, compute: ComputeOptions
     ) -> tuple[transformers.PreTrainedModel, AttachedAdapter]:
-        model = load_model(folder, self._spec.base_model.precision, device, attn_implementation)
+        model = load_model(
+            folder, self._spec.base_model.precision, compute.device, compute.attn_implementation
+        )
         if self._spec.training.gradient_checkpointing:
             model.activation_checkpointing_enable({"use_reentrant": False})
         return model, attach(model, self._spec.adapter)

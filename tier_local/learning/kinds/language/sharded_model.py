@@ -1,5 +1,6 @@
 """A causal language model whose frozen blocks are sharded over the ranks of a site (FSDP)."""
 
+from dataclasses import replace
 from itertools import chain
 from pathlib import Path
 from typing import Any
@@ -10,7 +11,7 @@ from torch.distributed.device_mesh import init_device_mesh
 from torch.distributed.fsdp import fully_shard
 from transformers import PreTrainedModel
 
-from tier_local.common.devices import AttnImplementation
+from tier_local.common.compute import ComputeOptions
 from tier_local.learning.kinds.language.encoding import Example
 from tier_local.learning.kinds.language.model import CausalLmModel
 from tier_local.learning.models.blocks import get_blocks
@@ -27,11 +28,10 @@ class ShardedCausalLmModel(CausalLmModel, ShardedModel[Example]):
         # The trial of packing may have abandoned a forward pass.
         self._root.reset_iter_state()
 
-    def _load(
-        self, folder: Path, device: torch.device, attn_implementation: AttnImplementation | None
-    ) -> tuple[PreTrainedModel, AttachedAdapter]:
+    def _load(self, folder: Path, compute: ComputeOptions) -> tuple[PreTrainedModel, AttachedAdapter]:
         # `fully_shard` moves one block at a time, so the device never holds the whole model.
-        model, adapter = super()._load(folder, torch.device("cpu"), attn_implementation)
+        model, adapter = super()._load(folder, replace(compute, device=torch.device("cpu")))
+        device = compute.device
         blocks, mesh = get_blocks(model), init_device_mesh(device.type, (distributed.get_world_size(),))
         sharded = {each for each in blocks.parameters() if each.ndim and not each.requires_grad}
         replicated = set(adapter.module.parameters()) - sharded

@@ -23,7 +23,7 @@ from contracts.task import TaskSpec
 from contracts.task.data import ModuleData
 from contracts.task.defaults import DraftSettings
 from contracts.validation.statistics import MetricName
-from tier_local.common.devices import AttnImplementation
+from tier_local.common.compute import ComputeOptions
 from tier_local.learning.kinds.base import ExportOptions
 from tier_local.learning.kinds.metrics import METRIC_NAMES
 from tier_local.learning.kinds.module import (
@@ -140,11 +140,9 @@ class SandboxedKind(ModuleKind[Any]):
         """Return the columns of `collegium predict` for one example."""
         return self._channel.call("decode", _parse_object, outputs=outputs.numpy(), example=example)
 
-    def load_model(
-        self, spec: TaskSpec, device: torch.device, attn_implementation: AttnImplementation | None
-    ) -> ModuleModel:
+    def load_model(self, spec: TaskSpec, compute: ComputeOptions) -> ModuleModel:
         """Build the model in the sandbox, and return its stand-in."""
-        return _SandboxedModel(self._channel, spec, device)
+        return _SandboxedModel(self._channel, spec, compute.device)
 
     def create_initial_adapter(self, draft: TaskSpec) -> Tensors:
         """Return the untrained model's weights."""

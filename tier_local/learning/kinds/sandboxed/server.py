@@ -23,6 +23,7 @@ from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.data import ModuleData
 from tier_local.common import wire
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.devices import configure_determinism, measure_peak_bytes
 from tier_local.common.errors import InnerRoundError, explain_gpu_error, is_out_of_memory
 from tier_local.learning.data.records import InvalidRecordError, Record
@@ -178,7 +179,7 @@ class KindServer:
             configure_determinism(device)
             if device.type == "cuda":
                 torch.cuda.set_per_process_memory_fraction(model["gpu_memory_fraction"])
-            self._loaded = model, self._kind.load_model(_parse_spec(model["spec"]), device, None)
+            self._loaded = model, self._kind.load_model(_parse_spec(model["spec"]), ComputeOptions(device))
         return self._loaded[1]
 
     def describe_error(self, method: str, error: BaseException) -> list[str]:

@@ -11,6 +11,7 @@ from contracts.adapter.manifest import Manifest
 from contracts.digests import ZERO_DIGEST
 from tests.support.task_specs import task_spec
 from tests.support.workers import ignore
+from tier_local.common.compute import ComputeOptions
 from tier_local.learning.data.records import Record
 from tier_local.learning.kinds.module import Classifier, Fields
 from tier_local.learning.training.learner import Learner
@@ -54,7 +55,10 @@ class Experiment:
         random, labels = np.random.default_rng(1), [int(n < 1000 * prevalence) for n in range(1000)]
         records = [Record((), y, None, {"x": random.normal(y / 2, 1, 8), "y": y}) for y in labels]
         self.kind, self.weights = Kind(spec.data, None), weights
-        self.examples, self.learner = self.kind.encode(records).examples, Learner(self.kind, spec, 1)
+        self.examples, self.learner = (
+            self.kind.encode(records).examples,
+            Learner(self.kind, spec, ComputeOptions(threads=1)),
+        )
         self.parent = self.kind.create_initial_adapter(spec)
 
     def train(self) -> dict[str, np.ndarray]:

@@ -20,6 +20,7 @@ from tests.support.exports import run_onnx
 from tests.support.kind_data import make_images, make_sentences, make_series, make_stays, make_table
 from tests.support.kind_tasks import DraftedTask, run
 from tier_global.node.hub_link import export_for_peft
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.evaluation import intervals
 from tier_local.learning.evaluation.calibration import Calibration
@@ -114,7 +115,7 @@ def test_whole_path(case: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
 
     kind = load_kind(task.spec.data, model_cache.find(task.spec.base_model, tmp_path / "models"))
     example = kind.encode(load_records(kind, test)).examples[0]
-    model = kind.load_model(task.spec, torch.device("cpu"), None)
+    model = kind.load_model(task.spec, ComputeOptions(torch.device("cpu")))
     ((_, expected, _),) = model.predict(task.spec.manifest.decode(trained.read_bytes()), [example])
     own, calibrated = Run.load(trained.parent, tmp_path / "models"), expected
     if task.spec.data.labels:

@@ -14,6 +14,7 @@ from deploy.demo import random_llama
 from tests.integration.tier_local.learning.training.test_architectures import GPT, TINY
 from tests.support.chat_tokenizer import make_tokenizer
 from tests.support.local_world import draft
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.records import Message, Record
 from tier_local.learning.kinds import load_kind
@@ -151,7 +152,7 @@ def test_model_with_dropout_trains_deterministically(tmp_path: Path) -> None:
         encoder = Encoder(load_tokenizer(folder), spec.data)
         first = spec.manifest.decode((tmp_path / "task" / "adapter.safetensors").read_bytes())
         examples = encoder.encode([record]).examples
-        trained = Learner(load_kind(spec.data, folder), spec, threads=1).train(
+        trained = Learner(load_kind(spec.data, folder), spec, ComputeOptions(threads=1)).train(
             first, examples, "1", 1, lambda *_: None
         )
         trained_files.append(spec.manifest.encode(trained.tensors))

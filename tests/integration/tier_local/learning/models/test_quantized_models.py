@@ -9,6 +9,7 @@ from transformers import AutoConfig, AutoModelForCausalLM, BitsAndBytesConfig
 
 import collegium
 from deploy.demo import random_llama
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.training.learner import Learner
 
@@ -29,5 +30,7 @@ def test_a_draft_trains_a_4_bit_gpt2_and_float32_is_refused(stored: str, tmp_pat
     )
     with pytest.raises(InvalidInputError, match="base_model/precision"):
         task.update(base_model={"precision": "float32"}).build(tmp_path / "refused")
-    learner = Learner(task.load_kind(), task.build(tmp_path / "task").spec, 1, torch.device("cpu"))
+    learner = Learner(
+        task.load_kind(), task.build(tmp_path / "task").spec, ComputeOptions(torch.device("cpu"), 1)
+    )
     learner.run_self_test(learner.model.adapter.extract(), with_gradient=True)

@@ -11,6 +11,7 @@ import collegium
 from tests.integration.tier_local.learning.training.test_architectures import TINY
 from tests.support.chat_tokenizer import make_tokenizer
 from tests.support.kind_data import write_rows
+from tier_local.common.compute import ComputeOptions
 from tier_local.learning.kinds import load_kind
 from tier_local.learning.kinds.base import ExportOptions
 from tier_local.learning.training.learner import Learner
@@ -42,7 +43,10 @@ def test_the_draft_trains_untrained_tokens(is_tied: bool, precision: str, tmp_pa
         load_kind(spec.data, base),
         spec.manifest.decode((tmp_path / "adapter.safetensors").read_bytes()),
     )
-    examples, learner = kind.encode(task.check(rows).records).examples, Learner(kind, spec, 1)
+    examples, learner = (
+        kind.encode(task.check(rows).records).examples,
+        Learner(kind, spec, ComputeOptions(threads=1)),
+    )
     assert {each.dtype for each in learner.model.adapter.parameters.values()} == {torch.float32}
     trained = learner.train(parent, examples, "1", 1, lambda *_: None).tensors
     for name, options in {"merged": ExportOptions(), "peft": ExportOptions(str(base))}.items():

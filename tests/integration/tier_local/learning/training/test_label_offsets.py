@@ -19,6 +19,7 @@ from tests.support.local_policies import make_private
 from tests.support.simulated_network import TABLE, SimulatedNetwork
 from tests.support.task_specs import task_spec
 from tests.support.workers import assert_close, ignore
+from tier_local.common.compute import ComputeOptions
 from tier_local.learning.data.records import Message, Record
 from tier_local.learning.evaluation.calibration import Calibration
 from tier_local.learning.evaluation.evaluator import Evaluator
@@ -40,7 +41,10 @@ THREE = {"labels": ["no", "yes", "absent"], "stratum_weights": "equal"}
 class Site:
     def __init__(self, spec: TaskSpec, records: list[Record], model: Path | None = None) -> None:
         self.spec, self.records, self.kind = spec, records, load_kind(spec.data, model)
-        self.learner, self.parent = Learner(self.kind, spec, 1), self.kind.create_initial_adapter(spec)
+        self.learner, self.parent = (
+            Learner(self.kind, spec, ComputeOptions(threads=1)),
+            self.kind.create_initial_adapter(spec),
+        )
         self.examples = self.kind.encode(records).examples
 
     def train(self, **options: Any) -> Tensors:

@@ -17,6 +17,7 @@ from contracts.task.training import Schedule, Training
 from deploy.demo import random_llama
 from tests.support.local_world import draft
 from tests.support.task_specs import changed
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.records import Message, Record
 from tier_local.learning.kinds import load_kind
@@ -92,7 +93,7 @@ def make_conversations(records: list[Record], completions: tuple[str, str]) -> l
 
 def make_learner(folder: Path, spec: TaskSpec) -> tuple[Learner, Encoder]:
     encoder = Encoder(load_tokenizer(folder), spec.data)
-    return Learner(load_kind(spec.data, folder), spec, threads=1), encoder
+    return Learner(load_kind(spec.data, folder), spec, ComputeOptions(threads=1)), encoder
 
 
 def test_the_random_llama_is_the_same_everywhere(digest: str) -> None:

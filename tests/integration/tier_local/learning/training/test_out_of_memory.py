@@ -12,6 +12,7 @@ from tests.support.chat_task import ChatTask, build_chat_task
 from tests.support.local_policies import make_private
 from tests.support.task_specs import changed
 from tests.support.workers import assert_close, ignore
+from tier_local.common.compute import ComputeOptions
 from tier_local.learning.data.records import Message
 from tier_local.learning.kinds import load_kind
 from tier_local.learning.kinds.language.encoding import Example
@@ -36,10 +37,20 @@ class SmallDevice:
     In training they fail on the way back, when the upper blocks have already got their gradients.
     """
 
-    def __init__(self, chat: ChatTask, max_tokens: int, *, is_private: bool = False, **options: Any) -> None:
+    def __init__(
+        self,
+        chat: ChatTask,
+        max_tokens: int,
+        *,
+        is_private: bool = False,
+        catches_errors: bool = False,
+        **options: Any,
+    ) -> None:
         spec = make_private(chat.spec) if is_private else chat.spec
         self.kind = load_kind(spec.data, chat.model_folder)
-        self.learner = Learner(self.kind, spec, 1, torch.device("cpu"), **options)
+        self.learner = Learner(
+            self.kind, spec, ComputeOptions(torch.device("cpu"), 1, **options), catches_errors=catches_errors
+        )
         self.model, self.max_tokens, self.passes = self.learner.model, max_tokens, list[int]()
         random = np.random.default_rng(1)
         self.adapter = {

@@ -11,6 +11,7 @@ from transformers import AutoConfig
 from contracts.adapter.manifest import Manifest
 from contracts.task.base_model import HubSource
 from tests.support.task_specs import task_spec
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.records import Message, Record
 from tier_local.learning.kinds import load_kind
@@ -56,7 +57,7 @@ def test_model_generates_english_and_learns(tmp_path: Path, source: HubSource) -
     )
     parent = create_initial_adapter(spec.adapter, load_model(folder, "float32", torch.device("cpu")), seed=1)
     encoder = Encoder(tokenizer, spec.data)
-    learner = Learner(load_kind(spec.data, folder), spec, threads=2)
+    learner = Learner(load_kind(spec.data, folder), spec, ComputeOptions(threads=2))
     records = [
         Record((Message(role="user", content=asked), Message(role="assistant", content=completion)), 0)
         for asked, completion in COMPLETIONS.items()

@@ -15,6 +15,7 @@ from tests.support.chat_tokenizer import make_tokenizer
 from tests.support.local_policies import make_private
 from tests.support.task_specs import changed
 from tests.support.workers import ignore
+from tier_local.common.compute import ComputeOptions
 from tier_local.learning.data.records import Message, Record
 from tier_local.learning.kinds import load_kind
 from tier_local.learning.kinds.language.encoding import Encoder
@@ -70,7 +71,10 @@ def test_loss_and_gradient_are_those_of_all_tokens(chat: ChatTask, layers: objec
     adapter = chat.spec.adapter.model_dump() | {"layers_to_transform": layers}
     spec = changed(chat.spec, data=NOTES, adapter=adapter)
     kind = load_kind(spec.data, chat.model_folder)
-    examples, learner = kind.encode(make_records(70, 5, 30)).examples, Learner(kind, spec, 1)
+    examples, learner = (
+        kind.encode(make_records(70, 5, 30)).examples,
+        Learner(kind, spec, ComputeOptions(threads=1)),
+    )
     tensors = {name: each + np.float32(0.01) for name, each in learner.model.adapter.extract().items()}
     module, nats = learner.with_adapter(tensors), []
     for example in examples:
@@ -96,7 +100,10 @@ def test_all_windows_of_a_patient_are_clipped_together(chat: ChatTask) -> None:
     spec = make_private(changed(chat.spec, data=NOTES), sample_rate=1.0)
     spec = changed(spec, training=spec.training.model_dump() | {"steps": 1, "max_grad_norm": 1e-3})
     kind, norms = load_kind(spec.data, chat.model_folder), []
-    learner, examples = Learner(kind, spec, 1), kind.encode(make_records(70, 70)).examples
+    learner, examples = (
+        Learner(kind, spec, ComputeOptions(threads=1)),
+        kind.encode(make_records(70, 70)).examples,
+    )
 
     def record_norm(parameters: list[torch.Tensor], _std: float) -> None:
         norms.append(float(torch.cat([each.grad.flatten() for each in parameters]).norm()))
@@ -113,7 +120,7 @@ def test_a_record_that_cannot_be_split_is_dropped(chat: ChatTask, is_private: bo
     spec = changed(spec, training=spec.training.model_dump() | {"steps": 1, "batch_size": 3})
     kind = load_kind(spec.data, chat.model_folder)
     learner, examples = (
-        Learner(kind, spec, 1, catches_errors=True),
+        Learner(kind, spec, ComputeOptions(threads=1), catches_errors=True),
         kind.encode(make_records(5, 6, 70)).examples,
     )
     parent = learner.model.adapter.extract()

@@ -40,6 +40,7 @@ from tests.support.federation import (
 from tests.support.local_world import REPOSITORY, LocalWorld, make_world, run, start, write_records
 from tests.support.plugins import make_script_wheel
 from tests.support.task_specs import build_final_model, changed
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError, JobFailedError
 from tier_local.common.files import read_spec
 from tier_local.common.network import Network
@@ -218,7 +219,9 @@ def test_deployed_validation_sums_the_hospitals_test_records(
     kind = load_kind(spec.data, model_cache.find(spec.base_model, world.model_cache))
     records = [read_records(world.hospital(number) / TEST_FILE, spec.data) for number in (1, 2)]
     examples = kind.encode([*records[0], *records[1]]).examples
-    losses = Learner(kind, spec, 1).evaluate_per_example({"new": load_file(file)}, examples, lambda *_: None)
+    losses = Learner(kind, spec, ComputeOptions(threads=1)).evaluate_per_example(
+        {"new": load_file(file)}, examples, lambda *_: None
+    )
     assert found.overall.metrics["loss_nats"].value == pytest.approx(losses["new"].mean(), abs=0.01)
 
 

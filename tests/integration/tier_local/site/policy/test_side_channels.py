@@ -23,6 +23,7 @@ from tests.support.replies import decode_refusal_rule, decode_success
 from tests.support.site_requests import build_request
 from tests.support.task_specs import changed
 from tests.support.transport_double import TransportDouble
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.rules import Rule
 from tier_local.learning.data.records import Message, Record, read_records
 from tier_local.learning.kinds import load_kind
@@ -131,7 +132,7 @@ def make_records(*texts: str) -> list[Record]:
 
 def test_an_overflow_counts_as_the_clip_value_and_spares_the_other_records(task: Task) -> None:
     learner, trap = (
-        Learner(load_kind(task.spec.data, task.model_folder), task.spec, 1),
+        Learner(load_kind(task.spec.data, task.model_folder), task.spec, ComputeOptions(threads=1)),
         {"trap": task.build_trap()},
     )
     # They have a common prefix, so they share a pack.
@@ -148,7 +149,7 @@ def test_overflowing_record_contributes_nothing_and_training_continues(task: Tas
     # A scale this small keeps the other records' gradients finite.
     adapter = task.spec.adapter.model_dump(mode="json") | {"alpha": 1e-30}
     spec, trap = changed(task.spec, training=training, adapter=adapter), task.build_trap()
-    learner = Learner(load_kind(spec.data, task.model_folder), spec, 1)
+    learner = Learner(load_kind(spec.data, task.model_folder), spec, ComputeOptions(threads=1))
     examples = task.encoder.encode(make_records("mnopm", "mnopx", "mnopy", f"mnop{TRIGGER}")).examples
     examples = with_offsets(examples, np.zeros(2))
     without, with_it = (

@@ -16,6 +16,7 @@ from tests.support.kind_data import make_series
 from tests.support.kind_tasks import DraftedTask
 from tests.support.local_policies import make_private
 from tests.support.workers import CASES, Comparison, assert_close, find_workers, ignore, start_two_workers
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import WorkerError
 from tier_local.learning.kinds import load_kind
 from tier_local.learning.tasks.check import load_records
@@ -66,7 +67,10 @@ def test_a_module_kind_matches(group: WorkerGroup, tmp_path: Path) -> None:
     task = DraftedTask(tmp_path, "forecasting", make_series(21), training={"steps": 5})
     spec, kind = task.spec, load_kind(task.spec.data, None)
     examples, parent = kind.encode(load_records(kind, task.rows)).examples, spec.manifest.decode(task.initial)
-    learners = RemoteLearner(group, None, spec, "ddp", None, ignore), Learner(kind, spec, 1)
+    learners = (
+        RemoteLearner(group, None, spec, "ddp", ComputeOptions(threads=1), ignore),
+        Learner(kind, spec, ComputeOptions(threads=1)),
+    )
     assert_close(*(each.train(parent, examples, "1", 1, ignore).tensors for each in learners), parent)
 
 
@@ -74,7 +78,7 @@ def test_ranks_use_the_label_offsets_of_the_whole_site(group: WorkerGroup) -> No
     site = make_site(make_rows(20, 1), **THREE)
     trained, offsets = site.train(), compute_offsets(site.kind, site.examples)
     losses = site.compute_losses(trained, offsets)
-    site.learner = RemoteLearner(group, None, site.spec, "ddp", None, ignore)
+    site.learner = RemoteLearner(group, None, site.spec, "ddp", ComputeOptions(threads=1), ignore)
     assert_close(site.train(), trained, site.parent)
     assert site.compute_losses(trained, offsets) == pytest.approx(losses, abs=1e-5)
 
@@ -104,7 +108,9 @@ def test_ranks_stay_in_step_when_an_example_fails(
 ) -> None:
     both = Comparison(group, context, "ddp", steps=1)
     spec = make_private(both.spec, sample_rate=1) if is_private else both.spec
-    workers = RemoteLearner(group, context.model_folder, spec, "ddp", None, ignore, catches_errors=True)
+    workers = RemoteLearner(
+        group, context.model_folder, spec, "ddp", ComputeOptions(threads=1), ignore, catches_errors=True
+    )
     workers.run_self_test(both.parent, with_gradient=True)
     examples = [*both.examples[:3], replace(both.examples[3], input_ids=both.examples[3].input_ids + 10**6)]
     trained = workers.train(both.parent, examples, "seed", 1, ignore, patients=[[0], [1], [2], [3]])
@@ -125,7 +131,7 @@ def test_ranks_clip_each_patient_once_and_add_noise_once(
         group, context, "ddp", adapter, steps=2, learning_rate=1e-9, max_grad_norm=1e-4, **options
     )
     spec = make_private(both.spec, sample_rate=1, noise_multiplier=0.3)
-    workers = RemoteLearner(group, context.model_folder, spec, "ddp", None, ignore)
+    workers = RemoteLearner(group, context.model_folder, spec, "ddp", ComputeOptions(threads=1), ignore)
     patients, saved = [[0]] * 20 + [[0, 1, 2, 3, 4, 5]], list[TrainingState]()
     workers.train(both.parent, both.examples, "", 1, ignore, save=saved.append, patients=patients)
     # Without momentum, Adam's first moment is the noisy sum itself.

@@ -26,6 +26,7 @@ from tests.integration.tier_local.learning.training.test_architectures import TI
 from tests.support.chat_tokenizer import CHATML, make_tokenizer
 from tests.support.task_specs import changed, task_spec
 from tier_global.node.hub_link import export_for_peft
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError, JobFailedError
 from tier_local.learning.data.records import Message, Record
 from tier_local.learning.kinds import load_kind
@@ -302,7 +303,7 @@ def test_single_token_labels_are_generated_as_they_are_scored(model: Path, tmp_p
     export_model(spec, trained.tensors, model, ExportOptions(), tmp_path)
     kind, texts = load_kind(spec.data, model), ["cough", "FEVER", "12345", "a rash", "?!"]
     examples = kind.encode([Record((Message(role="user", content=text),), 0) for text in texts]).examples
-    scores = kind.load_model(spec, torch.device("cpu"), None).classify(
+    scores = kind.load_model(spec, ComputeOptions(torch.device("cpu"))).classify(
         trained.tensors, examples, lambda *_: None
     )
     for text, best in zip(texts, scores.argmax(axis=1), strict=True):
@@ -323,7 +324,7 @@ def test_a_classifiers_card_gives_calibrated_probabilities(
     export_model(spec, trained.tensors, model, options, tmp_path)
     kind = load_kind(spec.data, model)
     examples = kind.encode([Record((Message(role="user", content="cough"),), 0)]).examples
-    (scores,) = kind.load_model(spec, torch.device("cpu"), None).classify(
+    (scores,) = kind.load_model(spec, ComputeOptions(torch.device("cpu"))).classify(
         trained.tensors, examples, lambda *_: None
     )
     expected = torch.tensor(0.5 * scores + offsets).softmax(dim=0)

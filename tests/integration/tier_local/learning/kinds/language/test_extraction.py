@@ -15,6 +15,7 @@ from tests.integration.tier_local.learning.kinds.language.test_serving import TE
 from tests.integration.tier_local.learning.training.test_saved_adapter import save_base
 from tests.support.kind_tasks import run as run_command
 from tests.support.workers import ignore
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.kinds.language import generation
 
@@ -161,7 +162,7 @@ def test_evaluation_and_validation_score_the_same_whole_references(
         return [each[:limit] for each, limit in zip(tokens, limits, strict=False)]
 
     monkeypatch.setattr(generation, "generate_completions", recite)
-    model = kind.load_model(task.spec, torch.device("cpu"), None)
+    model = kind.load_model(task.spec, ComputeOptions(torch.device("cpu")))
     adapter = model.adapter.extract()
     scores = kind.score_examples(model, adapter, test.examples, ignore, generate=True, separately=False)
     assert [each["truncated"] for each in scores if "f1" in each] == truncated

@@ -20,6 +20,7 @@ from tests.integration.tier_local.learning.training.test_saved_adapter import bu
 from tests.support.dicom_files import make_dicom
 from tests.support.vision_models import FAMILIES, draw_image, save_vision_model
 from tests.support.workers import ignore
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.image_scale import store_image
 from tier_local.learning.data.pixels import Pixels
@@ -72,11 +73,13 @@ def test_tokens_losses_and_completions_equal_those_of_stock_transformers(
                 )
             }
         ),
-        1,
+        ComputeOptions(threads=1),
     )
     trained = learner.train(run.load_adapter(), test.examples, "1", 1, ignore).tensors
     assert not any("vis" in name for name in trained)
-    found = kind.infer(kind.load_model(run.spec, torch.device("cpu"), None), trained, test, 3, ignore)
+    found = kind.infer(
+        kind.load_model(run.spec, ComputeOptions(torch.device("cpu"))), trained, test, 3, ignore
+    )
 
     run.add_adapter("federated", run.spec.manifest.encode(trained))
     export = run.export(tmp_path / "export", base=str(tmp_path / family))
@@ -115,7 +118,7 @@ def test_the_tower_sees_each_image_once(tmp_path: Path, monkeypatch: pytest.Monk
     run, kind = build_run(task, tmp_path / "run"), task.load_kind()
     examples = kind.encode(task.check(rows).records).examples
     for _ in range(2):
-        kind.load_model(run.spec, torch.device("cpu"), None).classify(None, examples, ignore)
+        kind.load_model(run.spec, ComputeOptions(torch.device("cpu"))).classify(None, examples, ignore)
     assert len(calls) == len(rows)
 
 

@@ -20,6 +20,7 @@ from tests.integration.tier_local.learning.training.test_saved_adapter import bu
 from tests.support.kind_tasks import run as run_command
 from tests.support.paths import REPOSITORY
 from tests.support.workers import ignore
+from tier_local.common.compute import ComputeOptions
 from tier_local.learning.training.learner import Learner
 
 pytestmark = pytest.mark.slow
@@ -53,7 +54,9 @@ def train(folder: Path, completions: list[str], **data: object) -> collegium.Run
     run, kind = build_run(task, folder / "run"), task.load_kind()
     rows = [{"prompt": text, "completion": each} for text, each in zip(TEXTS, completions, strict=True)]
     examples = kind.encode(task.check(rows).records).examples
-    trained = Learner(kind, run.spec, 1).train(run.load_adapter(), examples, "1", 1, ignore)
+    trained = Learner(kind, run.spec, ComputeOptions(threads=1)).train(
+        run.load_adapter(), examples, "1", 1, ignore
+    )
     run.add_adapter("federated", run.spec.manifest.encode(trained.tensors))
     return run
 
