@@ -25,6 +25,7 @@ from tier_local.common.devices import AttnImplementation, has_bfloat16, require_
 from tier_local.common.errors import InvalidInputError, JobFailedError
 from tier_local.learning.models import packing
 from tier_local.learning.models.auto_class import is_quantized, load_config, resolve_auto_class
+from tier_local.learning.models.float16 import require_no_overflow
 from tier_local.learning.models.float32_copy import find_float32_copy
 from tier_local.learning.models.mapped_weights import exempt_from_memory_limit
 from tier_local.learning.models.model_files import CONFIG_FILE, copy_companion_files, list_model_files
@@ -69,6 +70,8 @@ def load_model(
         folder = find_float32_copy(folder) or folder
     options = build_precision_options(folder, precision, "bfloat16" if has_bfloat16(device) else "float16")
     config = load_config(folder)
+    if precision == "nf4" and not has_bfloat16(device):
+        require_no_overflow(config, precision, device)
     disable_dropout(config)
     if attn_implementation is not None:
         options["attn_implementation"] = attn_implementation

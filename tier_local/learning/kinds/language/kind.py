@@ -58,6 +58,7 @@ from tier_local.learning.kinds.metrics import (
     score_logits,
 )
 from tier_local.learning.models.auto_class import load_config, resolve_auto_class
+from tier_local.learning.models.float16 import require_no_overflow
 from tier_local.learning.models.language_model import load_model, require_precision
 from tier_local.learning.models.model_size import estimate_weight_bytes, get_context_length
 from tier_local.learning.models.tokenizer import get_control_tokens, load_tokenizer
@@ -135,6 +136,7 @@ class CausalLm(TaskKind[Example]):
 
     def require_fits(self, spec: TaskSpec) -> None:
         """Check the task's prompts and precision, and compare `max_tokens` with the model's context."""
+        require_no_overflow(load_config(self.model_folder), spec.base_model.precision)
         require_precision(self.model_folder, spec.base_model.precision)
         labels = getattr(self.data, "completions", ())
         prompts = " ".join([self.data.system or "", getattr(self.data, "prompt", ""), *labels])
