@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from pydantic import StringConstraints
 
+from tier_local.common.compile_cache import configure_compilation
 from tier_local.common.errors import DeviceUnavailableError
 
 if TYPE_CHECKING:
@@ -57,7 +58,8 @@ def select_device(setting: DeviceSetting) -> "torch.device":
     """Resolve `auto`, `cpu`, `cuda` or `cuda:N` to a torch device. A GPU is tested and made current.
 
     `auto` is the first GPU if there is one, torch is built with CUDA, and `CUDA_VISIBLE_DEVICES` does not
-    hide all GPUs. A GPU that does not work is an error under `auto` too.
+    hide all GPUs. A GPU that does not work is an error under `auto` too. With a GPU, the process also gets
+    a cache for the kernels that it compiles.
 
     Raises:
         DeviceUnavailableError: The GPU cannot be used.
@@ -88,6 +90,7 @@ def select_device(setting: DeviceSetting) -> "torch.device":
             f"the device {device} cannot be used ({cause}): check `nvidia-smi`, and do not run a site as "
             'root; to use the CPU, set device = "cpu" or, for a single command, CUDA_VISIBLE_DEVICES=""'
         ) from error
+    configure_compilation()
     return device
 
 

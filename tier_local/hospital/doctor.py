@@ -36,7 +36,11 @@ from tier_local.nvflare.provisioning.kit import Kit
 from tier_local.nvflare.provisioning.kit_checks import check_certificate, check_server
 from tier_local.nvflare.runners.environment import SITE_ENVIRONMENT, build_federation_environment
 from tier_local.nvflare.runners.participant import get_running_pid, has_changed_since_start
-from tier_local.nvflare.runners.sandbox_profiles import build_site_profile, has_dedicated_folder
+from tier_local.nvflare.runners.sandbox_profiles import (
+    build_site_profile,
+    has_dedicated_folder,
+    prepare_site_state,
+)
 from tier_local.site.permit import Inventory, SitePolicy
 from tier_local.site.policy import consent
 from tier_local.site.policy.egress import lock_egress_log
@@ -128,7 +132,15 @@ def _check_worker_network(hospital: HospitalSettings) -> Iterator[Check]:
 
 
 def _check_build_tools(hospital: HospitalSettings) -> Iterator[Check]:
-    if may_use_gpu(hospital.site_file().local_device) and (missing := list_missing_build_tools()):
+    if not may_use_gpu(hospital.site_file().local_device):
+        return
+    if (state := hospital.state_folder).exists() and os.statvfs(state).f_flag & os.ST_NOEXEC:
+        yield note(
+            "compile cache",
+            f"{state} is mounted with noexec, so Triton cannot load what it compiles there; mount it with "
+            "exec, or choose another state_folder",
+        )
+    if missing := list_missing_build_tools():
         yield note(
             "compiler",
             f"this machine lacks {' and '.join(missing)}, without which the GPU kernels that PyTorch and "
@@ -279,8 +291,9 @@ def run_in_sandbox(
         tempfile.TemporaryFile() as output,
         serve_launches(site.worker_plan) as launcher_environment,
     ):
+        compilation = prepare_site_state(site)
         profile = build_site_profile(site)
-        environment = build_federation_environment(site.threads, Path(home)) | SITE_ENVIRONMENT
+        environment = build_federation_environment(site.threads, Path(home)) | SITE_ENVIRONMENT | compilation
         process = Spawn(
             "doctor",
             environment | launcher_environment | {"HOME": home},

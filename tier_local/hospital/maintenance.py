@@ -1,5 +1,6 @@
 """Backup and upgrade of a hospital's installation."""
 
+import shutil
 from contextlib import suppress
 from pathlib import Path
 
@@ -7,6 +8,7 @@ from collegium.common.machine.backup_archive import BackupOutput, open_backup
 from collegium.common.machine.commands import run_as_owner
 from collegium.common.machine.maintenance import InstallationMaintenance, add_operator_files
 from contracts.digests import ZERO_DIGEST
+from tier_local.common.compile_cache import COMPILE_CACHE_FOLDER
 from tier_local.common.errors import PolicyRefusalError
 from tier_local.hospital.units import render_hospital_units
 from tier_local.nvflare.provisioning.hospital import HospitalSettings, init_hospital
@@ -69,6 +71,8 @@ def _upgrade(file: Path) -> HospitalSettings:
     read_policy(settings.policy_file)
     if settings.has_kit:
         upgrade_kit(settings.kit)
+    # Another PyTorch would not use these kernels, and code that was planted there must not outlast a fix.
+    shutil.rmtree(settings.state_folder / COMPILE_CACHE_FOLDER, ignore_errors=True)
     _mark_state(settings)
     return init_hospital(file, None)
 

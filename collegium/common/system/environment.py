@@ -13,6 +13,8 @@ _ALWAYS = (
     *("FI_*", "UCX_*", "SLINGSHOT_*"),
     # Not the prefix, which would include NVIDIA_API_KEY.
     *("NVIDIA_VISIBLE_DEVICES", "NVIDIA_DRIVER_CAPABILITIES", "NVIDIA_TF32_OVERRIDE"),
+    # Where Triton finds the driver and the assembler, if not in their usual places.
+    *("TRITON_LIBCUDA_PATH", "TRITON_PTXAS_PATH"),
     *(MARK_VARIABLE, NO_SANDBOX_VARIABLE),
 )
 

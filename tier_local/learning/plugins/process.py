@@ -10,6 +10,7 @@ from typing import Any
 from collegium.common.system.environment import inherit_environment
 from collegium.common.system.processes import ProcessTree
 from collegium.common.system.sandbox import Sandbox
+from tier_local.common.compile_cache import IN_PROCESS_COMPILATION
 from tier_local.learning.models.mapped_weights import exempt_from_memory_limit
 
 
@@ -50,6 +51,7 @@ def start_isolated(
         "TOKENIZERS_PARALLELISM": "false",
         "HF_HUB_OFFLINE": "1",
         "WANDB_MODE": "disabled",
+        **IN_PROCESS_COMPILATION,
     }
     # The process inherits the memory limit that this one has when it starts.
     with exempt_from_memory_limit(model_folder) if model_folder else nullcontext():

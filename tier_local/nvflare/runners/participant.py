@@ -38,8 +38,12 @@ from tier_local.nvflare.runners.environment import (
     SITE_ENVIRONMENT,
     build_federation_environment,
 )
-from tier_local.nvflare.runners.sandbox_profiles import build_kit_profile, make_workspace, scratch_folder
-from tier_local.site.checkpoints import CHECKPOINTS_FOLDER
+from tier_local.nvflare.runners.sandbox_profiles import (
+    build_kit_profile,
+    make_workspace,
+    prepare_site_state,
+    scratch_folder,
+)
 from tier_local.site.policy.privacy_budget import update_marks
 from tier_local.site.settings import SiteFile
 from tier_local.site.workers.launcher import serve_launches
@@ -237,17 +241,13 @@ def build_sandboxed_command(kit: Kit) -> tuple[list[str], dict[str, str]]:
     Raises:
         InvalidInputError: A site's kit lacks the site's settings.
     """
-    if kit.role is KitRole.SITE:
-        state_folder = SiteFile.load(kit.site_files_folder, kit.name).state_folder
-        state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        # It needs a rule of its own. If something else is in its place, the site logs that.
-        with contextlib.suppress(FileExistsError):
-            (state_folder / CHECKPOINTS_FOLDER).mkdir(mode=0o700)
+    is_site = kit.role is KitRole.SITE
+    compilation = prepare_site_state(SiteFile.load(kit.site_files_folder, kit.name)) if is_site else {}
     profile = build_kit_profile(kit)
     make_workspace(kit, profile)
     scratch = str(scratch_folder(kit))
-    environment = build_environment(kit) | {"TMPDIR": scratch, "HOME": scratch}
-    own = [f"uid={kit.name}"] if kit.role is KitRole.SITE else []
+    environment = build_environment(kit) | compilation | {"TMPDIR": scratch, "HOME": scratch}
+    own = [f"uid={kit.name}"] if is_site else []
     command = [
         *(sys.executable, "-P", "-m", _MODULE, "-m", str(kit.workspace), "-s", kit.startup_file_name),
         *("--set", "secure_train=true", *own),

@@ -6,10 +6,12 @@ what they may read, and the next start trusts it.
 
 import shutil
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
 from collegium.common.system.sandbox import Sandbox
+from tier_local.common.compile_cache import COMPILE_CACHE_FOLDER, build_compile_environment
 from tier_local.common.devices import may_use_gpu
 from tier_local.learning.data.records import RECORD_FILES
 from tier_local.learning.data.rejected import REJECTED_FILE
@@ -19,6 +21,7 @@ from tier_local.site.checkpoints import CHECKPOINTS_FOLDER
 from tier_local.site.settings import SiteFile
 
 _READ_BY_NVFLARE = ("startup", "local", SITE_FILES_FOLDER)
+_DISPOSABLE_FOLDERS = (CHECKPOINTS_FOLDER, COMPILE_CACHE_FOLDER)
 _LINKED_INTO_KIT = ("progress.json", "log.txt", "error_log.txt")
 """Files that are written in the workspace and symlinked into the kit's folder."""
 
@@ -45,21 +48,41 @@ def build_site_profile(site: SiteFile) -> Sandbox:
     """Return a site's sandbox rules: read its data, models and policy, write its state, use its device.
 
     It has no network of its own. Its supervisor relays its connections to the server and to remote workers.
-    In its state it can remove no folder but checkpoints, which protects the high-water marks (see `marks`).
+    In its state it can remove folders only among its checkpoints and compiled kernels, which protects the
+    high-water marks (see `marks`).
     """
     # Local workers start inside this sandbox, so it must permit all that theirs does.
     plan, gpus = site.worker_plan, may_use_gpu(site.local_device)
-    checkpoints = site.state_folder / CHECKPOINTS_FOLDER
-    # A symlink would be the site's own work, and would let it write to the target.
-    has_checkpoints = checkpoints.is_dir() and not checkpoints.is_symlink()
+    disposable = (site.state_folder / name for name in _DISPOSABLE_FOLDERS)
     return Sandbox(
         read=tuple(path for path in _readable_paths(site) if path.exists()),
-        write=(site.state_folder, checkpoints) if has_checkpoints else (site.state_folder,),
+        write=(site.state_folder, *filter(_is_real_folder, disposable)),
         keep_folders=(site.state_folder,),
         loopback_only=True,
         gpus=gpus,
         nccl=gpus and plan is not None and plan.build_sandbox().nccl,
     )
+
+
+def prepare_site_state(site: SiteFile) -> dict[str, str]:
+    """Create the folders that need a sandbox rule of their own, before `build_site_profile` looks for them.
+
+    Returns:
+        The variables with which the site compiles kernels into its cache. Only a process in the site's
+        sandbox may get them, because the site could have planted code there.
+    """
+    site.state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    for name in _DISPOSABLE_FOLDERS:
+        # If something else is in its place, the site works without that folder.
+        with suppress(FileExistsError):
+            (site.state_folder / name).mkdir(mode=0o700)
+    cache = site.state_folder / COMPILE_CACHE_FOLDER
+    return build_compile_environment(cache if _is_real_folder(cache) else None)
+
+
+def _is_real_folder(path: Path) -> bool:
+    # A symlink would be the site's own work, and would let it write to the target.
+    return path.is_dir() and not path.is_symlink()
 
 
 def scratch_folder(kit: Kit) -> Path:

@@ -5,6 +5,8 @@ from the hospital's settings. The first line of its input is a `Ticket`, whose a
 has chosen. When the input closes or a worker exits, it kills all workers.
 """
 
+import hashlib
+import os
 import resource
 import select
 import socket
@@ -21,6 +23,11 @@ from collegium.common.system.environment import inherit_environment
 from collegium.common.system.processes import ProcessTree
 from collegium.common.system.relay import LOOPBACK, listen_on_loopback, serve_connections, splice
 from collegium.common.system.sandbox import Sandbox
+from tier_local.common.compile_cache import (
+    COMPILE_CACHE_VARIABLE,
+    build_compile_environment,
+    create_user_cache,
+)
 from tier_local.common.devices import DeviceSetting, may_use_gpu, requires_gpu
 from tier_local.site.workers.settings import WorkerSettings
 
@@ -71,6 +78,20 @@ class WorkerPlan(BaseModel, frozen=True):
             nccl=requires_gpu(self.device) and self.settings.world_size > 1,
         )
 
+    def create_compile_cache(self) -> Path | None:
+        """Return the folder for the kernels of this machine's workers; None if they can keep none.
+
+        Nothing else reads it, because workers are more restricted than their site.
+        """
+        if not may_use_gpu(self.device):
+            return None
+        if self.settings.is_remote or COMPILE_CACHE_VARIABLE not in os.environ:
+            # Several hospitals may use one account on a cluster.
+            digest = hashlib.sha256(self.model_dump_json().encode()).hexdigest()
+            return create_user_cache(f"workers-{digest[:16]}")
+        (folder := Path(os.environ[COMPILE_CACHE_VARIABLE], "workers")).mkdir(mode=0o700, exist_ok=True)
+        return folder
+
     def build_command(self, module: str) -> list[str]:
         """Return the command line that runs the module `agent` or `rank` with these settings."""
         return [sys.executable, "-P", "-m", f"tier_local.site.workers.{module}", self.model_dump_json()]
@@ -100,7 +121,9 @@ def _main(plan: WorkerPlan) -> int:
         tempfile.TemporaryDirectory(prefix="collegium-workers-") as scratch,
         ProcessTree(scratch_folder=Path(scratch)) as tree,
     ):
+        cache = plan.create_compile_cache()
         own = {
+            **build_compile_environment(cache),
             "TMPDIR": scratch,
             "HOME": scratch,
             "HF_HUB_OFFLINE": "1",
@@ -108,7 +131,7 @@ def _main(plan: WorkerPlan) -> int:
         }
         # One sandbox for all, because NCCL's ranks open each other's sockets and memory.
         ranks = tree.start(
-            plan.build_sandbox(Path(scratch)).command(plan.build_command("rank")),
+            plan.build_sandbox(Path(scratch), *filter(None, [cache])).command(plan.build_command("rank")),
             env=inherit_environment("PYTHON*") | plan.settings.environment | own,
             stdin=subprocess.PIPE,
         )
