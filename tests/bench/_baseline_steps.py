@@ -23,7 +23,8 @@ def main(spec_file: str, parent_file: str, model_cache: str, data_folder: str, r
 
     from tier_local.learning.kinds.language.encoding import Encoder
     from tier_local.learning.models.tokenizer import load_tokenizer
-    from tier_local.learning.training.learner import Learner, batch_seed
+    from tier_local.learning.training.batches import batch_seed
+    from tier_local.learning.training.learner import Learner
 
     imports_s = time.perf_counter() - start_s
     spec = TaskSpec.parse(Path(spec_file).read_bytes())

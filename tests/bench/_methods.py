@@ -11,7 +11,7 @@ from deploy.consortium.in_process import InProcessConsortium, draw_networks
 from deploy.consortium.poison import POISONING_BACKEND, poison_adapter
 from tests.bench._tasks import Task
 from tier_local.learning.data.records import TRAINING_FILE
-from tier_local.learning.training.learner import batch_seed
+from tier_local.learning.training.batches import batch_seed
 from tier_local.learning.training.training_state import OptimizerState
 
 

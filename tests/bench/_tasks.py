@@ -153,8 +153,10 @@ class _SharedLearner(Learner):
         learner._spec = learner.model._spec = spec
         return learner
 
-    def _load(self, kind: CausalLm, compute: ComputeOptions) -> CausalLmModel:
-        return _SharedModel(kind.model_folder, self._spec, kind.encoder, compute)
+
+class _SharedKind(CausalLm):
+    def load_model(self, spec: TaskSpec, compute: ComputeOptions) -> CausalLmModel:
+        return _SharedModel(self.model_folder, spec, self.encoder, compute)
 
 
 class _SharedModel(CausalLmModel):
@@ -168,7 +170,7 @@ _load_tokenizer = cache(load_tokenizer)
 @lru_cache(maxsize=1)
 def _load_learner(model: Path, spec_json: bytes) -> _SharedLearner:
     spec = TaskSpec.parse(spec_json)
-    return _SharedLearner(CausalLm(spec.data, model), spec, ComputeOptions(threads=1))
+    return _SharedLearner(_SharedKind(spec.data, model), spec, ComputeOptions(threads=1))
 
 
 @cache

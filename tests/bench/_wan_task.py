@@ -15,7 +15,8 @@ from tests.bench._size import TINY
 from tier_local.common.compute import ComputeOptions
 from tier_local.learning.data.records import TEST_FILE, TRAINING_FILE, read_records
 from tier_local.learning.kinds import load_kind
-from tier_local.learning.training.learner import Learner, batch_seed
+from tier_local.learning.training.batches import batch_seed
+from tier_local.learning.training.learner import Learner
 
 NETWORKS, HOSPITALS_PER_NETWORK = (2, 1) if TINY else (3, 2)
 FLAT_ROUNDS = 1 if TINY else 3

@@ -9,6 +9,7 @@ from contracts.adapter.manifest import Tensors
 from tier_local.common.devices import describe_device
 from tier_local.learning.plugins.store import find_plugin
 from tier_local.learning.plugins.trainers import TrainerProcess, TrainerRound, TrainerSetup
+from tier_local.learning.training.batches import batch_seed, infinite_batches
 from tier_local.learning.training.error_boundary import ErrorBoundary
 from tier_local.learning.training.label_offsets import compute_offsets
 from tier_local.learning.training.schedule import compute_learning_rates
@@ -44,8 +45,6 @@ class Trainer:
         records: PermittedRecords,
         progress: ProgressCallback,
     ) -> None:
-        from tier_local.learning.training.learner import batch_seed
-
         assert records.steps is not None
         self._permit, self._model, self._start, self._progress = permit, model, start, progress
         self._site, self._spec, self._request = permit.site, permit.spec, permit.request
@@ -113,8 +112,6 @@ class Trainer:
         return next(cache.batches[folder][1])
 
     def _iter_batches(self) -> Iterator[Sequence[int]]:
-        from tier_local.learning.training.learner import infinite_batches
-
         examples, min_records = self._dataset.examples, self._permit.read_policy().min_group_records
         indices = {example: index for index, example in enumerate(examples)}
         return (

@@ -17,7 +17,6 @@ from typing import Any, NamedTuple
 
 import numpy as np
 import torch
-from numpy.typing import NDArray
 from torch import Tensor, nn
 
 from tier_local.common.devices import upload
@@ -179,15 +178,15 @@ def _compute_alone(
         before_pass()
         return model.backward(examples[rows], np.full(len(examples[rows]), loss_scale / targets))
 
-    def backward(loss_scale: float) -> NDArray[np.float64]:
+    def backward(loss_scale: float) -> Tensor:
         discard = model.adapter.module.zero_grad
         losses = budget.accumulate(partial(run_pass, loss_scale), lengths, micro_batch_size, discard)
-        return torch.cat(losses).cpu().numpy()
+        return torch.cat(losses)
 
     # A new scaler, so that one patient's overflow does not change the precision for the next.
     losses = LossScaler(parameters, model.dtype).compute_gradients(backward)
     tensors = [(torch.zeros_like(each) if each.grad is None else each.grad)[None] for each in parameters]
-    return _Gradients(tensors, torch.tensor([losses.mean() * targets / len(examples)]))
+    return _Gradients(tensors, losses.mean()[None] * targets / len(examples))
 
 
 def _compute_in_shared_passes(

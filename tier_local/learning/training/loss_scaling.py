@@ -2,9 +2,7 @@
 
 from collections.abc import Callable, Mapping, Sequence
 
-import numpy as np
 import torch
-from numpy.typing import NDArray
 from torch import Tensor
 
 _MAX_FLOAT16_SCALE = 2.0**15
@@ -42,7 +40,7 @@ class LossScaler:
         """Restore the loss scale from the result of `state_dict`."""
         self._scale, self._successes = state["scale"], int(state["successes"])
 
-    def compute_gradients(self, backward: Callable[[float], NDArray[np.float64]]) -> NDArray[np.float64]:
+    def compute_gradients(self, backward: Callable[[float], Tensor]) -> Tensor:
         """Run `backward` with loss scaling, leave the unscaled gradients in `.grad`, and return its losses.
 
         Earlier gradients are discarded. If the new ones overflow, the pass is repeated at a lower scale.
@@ -64,7 +62,7 @@ class LossScaler:
             if torch.nn.utils.get_total_norm(gradients).isfinite():
                 self._accept(scale)
                 return losses
-            if scale == 1 or not np.isfinite(losses).all():
+            if scale == 1 or not losses.isfinite().all():
                 return losses
             scale = max(1.0, scale / _BACKOFF_DIVISOR)
 

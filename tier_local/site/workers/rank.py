@@ -142,17 +142,21 @@ class RankWorker:
     ) -> None:
         """Load the base model in `folder` for the task whose JSON is `spec`."""
         from tier_local.learning.training.learner import Learner
-        from tier_local.learning.training.parallel import ReplicatedLearner, ShardedLearner
+        from tier_local.learning.training.parallel import ReplicatedRanks, ShardedRanks
 
         task, path = TaskSpec.model_validate_json(spec), None if folder is None else Path(folder)
         if self._plan.settings.is_remote and self._local_rank == 0:
             # This machine may have its own copy, which the site has not verified.
             model_cache.find(task.base_model, self._plan.model_cache)
-        parallel = ShardedLearner if strategy == "fsdp" else ReplicatedLearner
-        learner: type[Learner] = parallel if self._world_size > 1 else Learner
+        parallel = ShardedRanks if strategy == "fsdp" else ReplicatedRanks
+        ranks = parallel(self._device) if self._world_size > 1 else None
         self._kind = load_kind(task.data, path, find_kind_plugin(task, self._plan.model_cache))
-        self._learner = learner(
-            self._kind, task, ComputeOptions(self._device, **compute), catches_errors=catches_errors
+        self._learner = Learner(
+            self._kind,
+            task,
+            ComputeOptions(self._device, **compute),
+            catches_errors=catches_errors,
+            ranks=ranks,
         )
 
     def with_adapter(self, tensors: Tensors) -> None:

@@ -18,7 +18,6 @@ from tests.integration.tier_local.privacy.test_dp_sgd import (
     IS_DEEP,
     METHODS,
     make_examples,
-    read_gradient,
 )
 from tests.support.chat_task import build_chat_task
 from tests.support.local_policies import make_private
@@ -28,7 +27,7 @@ from tests.support.workers import ignore
 from tier_local.common.compute import ComputeOptions
 from tier_local.learning.kinds import load_kind
 from tier_local.learning.training.learner import Learner
-from tier_local.learning.training.parallel import ReplicatedLearner
+from tier_local.learning.training.parallel import ReplicatedRanks
 
 RANKS = 2
 CASES = CONFIGURATIONS if IS_DEEP else CONFIGURATIONS[::3]
@@ -38,12 +37,11 @@ CASES = CONFIGURATIONS if IS_DEEP else CONFIGURATIONS[::3]
 def measure_sensitivity(learner: Learner) -> list[float]:
     """Return how far a patient with one record, and one with three, move the sum over all ranks."""
     examples, sums = make_examples(), []
-    learner.with_adapter(learner.model.adapter.extract())
-    rows = learner.model.prepare_training(examples, range(len(examples)), 100)
+    adapter = learner.model.adapter.extract()
     # The new patient comes first, which moves each of the others to another rank.
     for added in ([], [[2]], [[3, 4, 5]]):
-        learner._backward_privately(rows, [*added, [0], [1]], ignore, adds_noise=False)
-        sums.append(read_gradient(learner))
+        tensors = learner.sum_clipped_gradients(adapter, examples, [*added, [0], [1]], ignore).tensors
+        sums.append(torch.cat([torch.tensor(each).flatten() for each in tensors.values()]).double())
     return [float((each - sums[0]).norm()) for each in sums[1:]]
 
 
@@ -66,8 +64,11 @@ def run_rank(folder: Path, model_folder: Path) -> None:
             training=plain.training.model_dump() | training,
         )
         torch.manual_seed(1)
-        learner = ReplicatedLearner(
-            load_kind(spec.data, model_folder), make_private(spec, sample_rate=1), ComputeOptions(threads=1)
+        learner = Learner(
+            load_kind(spec.data, model_folder),
+            make_private(spec, sample_rate=1),
+            ComputeOptions(threads=1),
+            ranks=ReplicatedRanks(torch.device("cpu")),
         )
         assert measure_sensitivity(learner) == pytest.approx([CLIP_NORM] * 2, rel=1e-4), case
     torch.distributed.destroy_process_group()

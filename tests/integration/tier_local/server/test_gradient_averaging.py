@@ -21,6 +21,7 @@ from tier_local.learning.kinds.language.encoding import Example
 from tier_local.learning.models import model_cache
 from tier_local.learning.training import learner
 from tier_local.learning.training.learner import Learner
+from tier_local.learning.training.plain_gradient import PlainGradient
 from tier_local.messages import is_failure
 from tier_local.site.policy import budgets, consent
 from tier_local.site.policy.egress import EgressEvent, read_rows
@@ -37,7 +38,7 @@ def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> LocalWorld:
 
 @pytest.fixture
 def batches(monkeypatch: pytest.MonkeyPatch) -> list[Sequence[Example]]:
-    return record_calls(monkeypatch, Learner, "_backward")
+    return record_calls(monkeypatch, PlainGradient, "compute")
 
 
 def test_result_matches_central_training_on_the_joined_batches(

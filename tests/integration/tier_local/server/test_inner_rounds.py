@@ -21,6 +21,7 @@ from tests.support.transfers import record_transfers
 from tests.support.world_network import WorldNetwork
 from tier_local.learning.kinds.base import RecordEncoder
 from tier_local.learning.training.learner import Learner
+from tier_local.learning.training.plain_gradient import PlainGradient
 from tier_local.messages import is_failure
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
@@ -65,7 +66,7 @@ def test_an_epoch_uses_each_example_once_across_inner_rounds(
 ) -> None:
     lines = [json.dumps({"text": f"record {number}", "label": "a"}) for number in range(200)]
     (world.hospital(1) / "train.jsonl").write_text("\n".join(lines))
-    batches = record_calls(monkeypatch, Learner, "_add_gradients")
+    batches = record_calls(monkeypatch, PlainGradient, "compute")
     spec = with_training(world, steps=100, epochs=1, inner_rounds=3, min_inner_steps=1)
     network = WorldNetwork(world, spec, hospitals=1)
     network.train(1)

@@ -24,7 +24,7 @@ from tier_local.common.network import Network
 from tier_local.common.rules import Rule
 from tier_local.learning.tasks.task import Task
 from tier_local.learning.training import training_state
-from tier_local.learning.training.learner import Learner
+from tier_local.learning.training.plain_gradient import PlainGradient
 from tier_local.messages import is_failure
 from tier_local.runners import commands
 from tier_local.site.cache import SiteCache
@@ -60,14 +60,14 @@ class Steps:
 
 @pytest.fixture
 def steps(monkeypatch: pytest.MonkeyPatch) -> Steps:
-    steps, original = Steps(), Learner._backward
+    steps, original = Steps(), PlainGradient.compute
 
-    def counted(*arguments: Any) -> Any:
+    def counted(*arguments: Any, **options: Any) -> Any:
         steps.actions.pop(steps.count, lambda: None)()
         steps.count += 1
-        return original(*arguments)
+        return original(*arguments, **options)
 
-    monkeypatch.setattr(Learner, "_backward", counted)
+    monkeypatch.setattr(PlainGradient, "compute", counted)
     monkeypatch.setattr(training_state, "_INTERVAL_PER_SAVE_TIME", 0)
     return steps
 

@@ -30,7 +30,8 @@ from tier_local.learning.models.tokenizer import load_tokenizer
 from tier_local.learning.tasks.task import Task
 from tier_local.learning.training import adapters
 from tier_local.learning.training.adapters import attach
-from tier_local.learning.training.learner import Learner, batch_seed, infinite_batches
+from tier_local.learning.training.batches import batch_seed, infinite_batches
+from tier_local.learning.training.learner import Learner
 from tier_local.learning.training.schedule import compute_learning_rates
 
 TOKENS_BT = torch.tensor([[5, 6, 7, 8], [9, 10, 0, 0]])

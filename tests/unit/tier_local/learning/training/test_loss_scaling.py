@@ -3,7 +3,6 @@
 import numpy as np
 import pytest
 import torch
-from numpy.typing import NDArray
 
 from tier_local.learning.training.loss_scaling import GROWTH_INTERVAL, LossScaler
 
@@ -17,10 +16,10 @@ class Model:
         self.scales: list[float] = []
 
     def compute_gradient(self, slope: float) -> float:
-        def backward(scale: float) -> NDArray[np.float64]:
+        def backward(scale: float) -> torch.Tensor:
             self.scales.append(scale)
             (self.weight.to(self.dtype).float() * slope * scale).backward()
-            return np.array([slope])
+            return torch.tensor([slope], dtype=torch.float64)
 
         self.scaler.compute_gradients(backward)
         assert self.weight.grad is not None
