@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from collegium.common.cli.output import print_status, progress_bars
 from contracts.task.parent import Parent
 from contracts.task.probes import NO_SCORES_NOTICE
-from contracts.task.training import MIN_MASKING_SITES
+from contracts.task.training import BUILTIN_TRAINER, MIN_MASKING_SITES
 from deploy.consortium.consortium import MIN_NETWORKS, Consortium, RoundResult
 from deploy.consortium.in_process import InProcessConsortium, draw_networks
 from deploy.consortium.layout import RunLayout, write_json
@@ -33,6 +33,7 @@ from tier_local.runners.site_pool import count_cores, plan_workers, preload_work
 from tier_local.site.checkpoints import delete_checkpoints
 from tier_local.site.policy.budgets import find_exceeded_daily_limit
 from tier_local.site.policy.resources import VISIBLE_GPUS
+from tier_local.site.policy.schema import read_policy
 from tier_local.site.simulated import ApprovalOptions
 
 if TYPE_CHECKING:
@@ -400,12 +401,24 @@ def _choose_workers(task: Task, consortium: Consortium) -> list[dict[str, str]]:
     """Return the workers for a consortium's hospitals, and say how to use any cores that they leave idle."""
     cost, threads = task.load_kind().estimate_cost(consortium.task.spec), consortium.threads
     model_bytes = cost.get("weight_bytes", 0) + cost.get("step_cpu_memory_bytes", 0)
-    workers = plan_workers(sum(map(len, consortium.training_folders.values())), threads, int(model_bytes))
+    sites = sum(map(len, consortium.training_folders.values()))
+    workers = plan_workers(sites, threads, int(model_bytes), _estimate_gpu_bytes(consortium, cost))
     status = f"{len(workers)} hospital(s) at a time, with {threads} CPU thread(s) each"
     if VISIBLE_GPUS not in workers[0] and (max_threads := count_cores() // len(workers)) > threads:
         status += f"; --threads {max_threads} would use all cores"
     print_status(status)
     return workers
+
+
+def _estimate_gpu_bytes(consortium: Consortium, cost: Mapping[str, float]) -> int | None:
+    """Return the GPU memory that one hospital needs; None if that is unknown, or one works on the CPU."""
+    # A plugin's trainer loads the model in its own way.
+    if "step_memory_bytes" not in cost or consortium.task.spec.training.trainer != BUILTIN_TRAINER:
+        return None
+    files = (site.policy_file for network in consortium.networks.values() for site in network.sites)
+    if any(read_policy(file).resources.gpu_memory_fraction is None for file in files if file):
+        return None
+    return int(cost["weight_bytes"] + cost["step_memory_bytes"])
 
 
 def _save_round(run: Run, result: RoundResult) -> None:

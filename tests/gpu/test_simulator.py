@@ -1,19 +1,28 @@
 """The simulated GPU computes as the CPU does, catches planted mistakes, and counts correctly."""
 
+import random
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import torch
 from transformers import AutoModelForCausalLM
 
+import collegium
 from collegium.common.system.sandbox import Sandbox
+from deploy.consortium import in_process
 from deploy.demo import random_llama
 from tests.support import simulated_cuda
+from tests.support.local_world import draft, make_world, write_records
 from tests.support.simulated_cuda.shapes_only import LLAMA_8B, without_arithmetic, write_hollow_llama
 from tier_local.common.errors import explain_gpu_error
+from tier_local.runners import site_pool
+from tier_local.site.policy.resources import GPU_SHARE_VARIABLE, select_permitted_device
+from tier_local.site.policy.schema import ResourceLimits
+from tier_local.site.settings import SITE_LOG_FILE
 
 pytestmark = pytest.mark.simulated_gpu
 MIB = 1 << 20
@@ -138,3 +147,34 @@ def test_leaving_out_the_arithmetic_changes_neither_memory_nor_synchronisations(
     with without_arithmetic():
         assert measure() == (pytest.approx(peak_bytes, rel=0.01), syncs, 0)
     assert products > 0
+
+
+@pytest.mark.parametrize(("policy_fraction", "expected"), [(1.0, 0.25), (0.125, 0.125)])
+def test_a_site_keeps_to_its_share_and_to_its_policy(
+    policy_fraction: float, expected: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv(GPU_SHARE_VARIABLE, "0.25")
+    limits = ResourceLimits(max_memory_bytes=None, gpu_memory_fraction=policy_fraction)
+    assert torch.cuda.get_per_process_memory_fraction(select_permitted_device("cuda", limits)) == expected
+
+
+def test_simulated_hospitals_share_a_gpu(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(torch.cuda, "device_count", lambda: 1)
+    monkeypatch.setattr(site_pool, "count_cores", lambda: 2)
+    monkeypatch.setattr(site_pool, "measure_free_bytes", lambda: 64 << 30)
+    monkeypatch.setattr(in_process, "SitePool", pool := Mock(wraps=site_pool.SitePool))
+    world = make_world(tmp_path)
+    write_records(records := tmp_path / "all.jsonl", 600, random.Random(1))
+    settings = draft(
+        training={"steps": 2, "inner_rounds": 1, "batch_size": 8, "learning_rate": 0.01, "seed": 7}
+    )
+    task = collegium.Task(settings, world.model_cache).update(rounds=1)
+    run = collegium.simulate(task, records, out=tmp_path / "run", threads=1)
+
+    (workers,) = pool.call_args.args
+    assert [each["CUDA_VISIBLE_DEVICES"] for each in workers] == ["0", "0"]
+    assert all(0.45 < float(each[GPU_SHARE_VARIABLE]) < 0.5 for each in workers)
+    logs = [file.read_text() for file in (tmp_path / "run").rglob(SITE_LOG_FILE)]
+    assert len(run.rounds) == 1
+    assert logs
+    assert all("cuda:0" in each for each in logs)

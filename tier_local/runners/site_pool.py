@@ -1,8 +1,8 @@
-"""Worker processes in which simulated sites work in parallel, each on its own cores or GPU.
+"""Worker processes in which simulated sites work in parallel, each with its own cores and GPU memory.
 
 A site keeps its worker, which holds its state between requests. A job reserves its sites' workers until it
 ends, so a worker serves what a single process would, without the other workers' sites. No result therefore
-depends on the number of workers.
+depends on the number of workers, except for a GPU's rounding, which changes with the size of a pass.
 
 Workers run this module. Unlike those of `multiprocessing`, they never import the caller's script.
 """
@@ -23,6 +23,7 @@ from pathlib import Path
 from collegium.common.system import forking
 from collegium.common.system.garbage_collection import reduce_full_collections
 from collegium.common.system.processes import die_with_parent, kill_group
+from tier_local.common.compile_cache import IN_PROCESS_COMPILATION
 from tier_local.common.devices import count_gpus
 from tier_local.common.errors import PROCESS_KILLED_MESSAGE, JobFailedError
 from tier_local.common.report import Progress
@@ -30,11 +31,17 @@ from tier_local.messages import Meta
 from tier_local.nvflare.runners.environment import SITE_ENVIRONMENT
 from tier_local.runners.in_process import Cancelled, SiteCall
 from tier_local.site.cache import SiteCache
-from tier_local.site.policy.resources import VISIBLE_GPUS, measure_free_bytes
+from tier_local.site.policy.resources import GPU_SHARE_VARIABLE, VISIBLE_GPUS, measure_free_bytes
 from tier_local.site.settings import SiteFile
 
 _PROCESS_BYTES = 2 << 30
 """A worker's memory beside its model and a step: libraries, records and cached activations."""
+_CUDA_PROCESS_BYTES = 4 << 30
+"""The host's memory for a worker on a GPU, with CUDA's libraries and the compiler."""
+_CUDA_CONTEXT_BYTES = 1 << 30
+"""A process's GPU memory outside PyTorch's allocator: its context and kernels."""
+_ALLOCATOR_OVERHEAD = 1.25
+"""The ratio of reserved to allocated GPU memory that a worker must be able to afford."""
 _EXIT_TIMEOUT_S = 10.0
 _DEADLINE_GRACE_S = 60.0
 """A worker checks the deadline itself, but only between two steps."""
@@ -46,21 +53,49 @@ def count_cores() -> int:
     return min(cores, int(limit) or cores) if limit.isdecimal() else cores
 
 
-def plan_workers(sites: int, threads: int, model_bytes: int) -> list[dict[str, str]]:
+def plan_workers(
+    sites: int, threads: int, model_bytes: int, gpu_bytes: int | None = None
+) -> list[dict[str, str]]:
     """Return the environment variables of each worker that fits this machine. There is at least one.
 
     Args:
         sites: The number of sites, beyond which workers would be idle.
         threads: The CPU threads of one worker.
         model_bytes: The memory that the model and a training step take on a CPU.
+        gpu_bytes: The same on a GPU, which as many workers share as fit. None gives each worker its own GPU.
     """
     import torch
 
     count, variables = min(sites, count_cores() // threads), {"OMP_NUM_THREADS": str(threads)}
     if gpus := torch.cuda.device_count():
         names = os.environ[VISIBLE_GPUS].split(",") if VISIBLE_GPUS in os.environ else range(gpus)
-        return [variables | {VISIBLE_GPUS: str(name)} for name in names[: max(1, min(count, gpus))]]
+        own = [variables | {VISIBLE_GPUS: str(name)} for name in names[: max(1, min(count, gpus))]]
+        count = min(count, measure_free_bytes() // _CUDA_PROCESS_BYTES)
+        return own if gpu_bytes is None or count <= gpus else _share_gpus(own, count, gpu_bytes)
     return [variables] * max(1, min(count, measure_free_bytes() // (_PROCESS_BYTES + model_bytes)))
+
+
+def _share_gpus(gpus: Sequence[dict[str, str]], max_workers: int, gpu_bytes: int) -> list[dict[str, str]]:
+    """Spread workers over GPUs, given by their variables, and divide each one's free memory evenly."""
+    import torch
+
+    try:
+        torch.cuda.empty_cache()
+        memories = [torch.cuda.mem_get_info(index) for index in range(len(gpus))]
+    except RuntimeError:
+        # The GPU is full or broken, which the site that gets it will explain.
+        return list(gpus)
+    worker_bytes = int(_ALLOCATOR_OVERHEAD * gpu_bytes) + _CUDA_CONTEXT_BYTES
+    capacities = [max(1, free_bytes // worker_bytes) for free_bytes, _ in memories]
+    places = sorted((turn, index) for index, capacity in enumerate(capacities) for turn in range(capacity))
+    indices, workers = [index for _, index in places[:max_workers]], []
+    for index in indices:
+        (free_bytes, total_bytes), sharers = memories[index], indices.count(index)
+        share = (free_bytes / sharers - _CUDA_CONTEXT_BYTES) / total_bytes
+        # Each would otherwise start a compiling process for every core.
+        limits = {GPU_SHARE_VARIABLE: str(share), **IN_PROCESS_COMPILATION} if sharers > 1 else {}
+        workers.append(gpus[index] | limits)
+    return workers
 
 
 def preload_workers(threads: int) -> AbstractContextManager[None]:

@@ -24,6 +24,8 @@ _UNRECLAIMABLE_FIELDS = ("AnonPages", "Shmem", "SUnreclaim", "KernelStack", "Pag
 """Fields of /proc/meminfo that count memory the kernel cannot reclaim."""
 _CGROUP_ROOT = Path("/sys/fs/cgroup")
 VISIBLE_GPUS = "CUDA_VISIBLE_DEVICES"
+GPU_SHARE_VARIABLE = "COLLEGIUM_GPU_SHARE"
+"""Environment variable with the fraction of a GPU's memory for a simulation's worker that shares it."""
 
 _policy_limit_bytes: int | None = None
 """The memory limit of the policy that was last applied to this process."""
@@ -153,7 +155,8 @@ def select_permitted_device(setting: DeviceSetting, limits: ResourceLimits) -> "
         # A refusal reaches the network even if the policy shares no error messages.
         raise PolicyRefusalError(Rule.DEVICE, str(error)) from error
     if device.type == "cuda":
-        torch.cuda.set_per_process_memory_fraction(limits.gpu_memory_fraction, device)
+        share = float(os.environ.get(GPU_SHARE_VARIABLE, 1))
+        torch.cuda.set_per_process_memory_fraction(min(limits.gpu_memory_fraction, share), device)
     return device
 
 
