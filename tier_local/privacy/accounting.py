@@ -29,6 +29,8 @@ _History = tuple[tuple[float, float, int], ...]
 _ORDERS = [1.25, 1.5, 2, 2.5, 3, 4, 6, 8, 12, 24, 64, 256]
 _MAX_PRV_EPSILON = 100
 """The PRV accountant's memory grows with ε. Beyond this, the Rényi bound is reported."""
+_MAX_CACHED_COSTS = 8192
+"""One for each of about 150 orders of a mechanism."""
 _STATISTICS_SHARE, _LABEL_SHARE = 0.04, 0.02
 
 
@@ -130,13 +132,11 @@ def _count_once(noise: float | None) -> _History:
 
 @lru_cache(maxsize=1024)
 def _compute_prv_epsilon(history: _History, delta: float) -> float:
-    from opacus.accountants import PRVAccountant
-
     if not history:
         return 0.0
     if (loose := _convert_rdp(_compute_rdp(history), delta)) > _MAX_PRV_EPSILON:
         return loose
-    accountant = PRVAccountant()
+    accountant = _load_prv_accountant()()
     accountant.history = list(history)
     # Opacus warns about its own range of orders, and about log(1 - rate) at the rate 1.
     with warnings.catch_warnings(action="ignore"):
@@ -149,6 +149,20 @@ def _compute_prv_epsilon(history: _History, delta: float) -> float:
 
 
 @cache
+def _load_prv_accountant() -> Any:
+    from opacus.accountants import PRVAccountant
+    from opacus.accountants.analysis import rdp
+
+    _cache_step_costs(rdp)
+    return PRVAccountant
+
+
+def _cache_step_costs(rdp: Any) -> None:
+    """Memoize Opacus's Rényi cost of one step, a slow series that each step of a task would sum again."""
+    rdp._compute_rdp = lru_cache(maxsize=_MAX_CACHED_COSTS)(rdp._compute_rdp)
+
+
+@cache
 def _load_rdp_analysis() -> ModuleType:
     """Load `opacus.accountants.analysis.rdp`, which needs only NumPy and SciPy, without its package."""
     file = distribution("opacus").locate_file("opacus/accountants/analysis/rdp.py")
@@ -156,6 +170,7 @@ def _load_rdp_analysis() -> ModuleType:
     assert spec is not None
     assert spec.loader is not None
     spec.loader.exec_module(module := importlib.util.module_from_spec(spec))
+    _cache_step_costs(module)
     return module
 
 
