@@ -39,6 +39,7 @@ from tier_local.learning.models import model_cache
 from tier_local.learning.plugins.store import find_kind_plugin
 from tier_local.learning.training.task_model import AnyExample
 from tier_local.learning.training.training_state import TrainingState, parse_optimizer
+from tier_local.privacy.noise import Patients
 from tier_local.site.policy import resources
 from tier_local.site.policy.schema import ResourceLimits
 from tier_local.site.workers.agent import Ticket, WorkerPlan
@@ -69,6 +70,7 @@ class RankWorker:
         self._address: str = site.getsockname()[0]
         self._store: TCPStore | None = None
         self._examples: dict[str, list[AnyExample]] = {}
+        self._patients: Patients = []
 
     def start(self, machines: list[str], limits: str) -> dict[str, object]:
         """Apply the policy's limits and select the device; return it and, from rank 0, where ranks meet."""
@@ -183,6 +185,14 @@ class RankWorker:
         """Replace the tokenized records that one of the methods below works on."""
         self._examples[method] = [self._kind.example_type(**each) for each in examples]
 
+    def set_patients(self, patients: Patients) -> None:
+        """Replace the indices of each patient's examples, from which `sum_clipped_gradients` samples."""
+        self._patients = patients
+
+    def sum_clipped_gradients(self, adapter: Tensors) -> object:
+        """Run `Learner.sum_clipped_gradients` on the examples and the patients that were set for it."""
+        return self._run("sum_clipped_gradients", adapter=adapter, patients=self._patients)
+
     def train(
         self,
         steps: dict[str, int] | None,
@@ -206,7 +216,6 @@ class RankWorker:
         return result if self._rank == 0 else None
 
     compute_gradient = partialmethod(_run, "compute_gradient")
-    sum_clipped_gradients = partialmethod(_run, "sum_clipped_gradients")
     evaluate = partialmethod(_run, "evaluate")
     evaluate_per_example = partialmethod(_run, "evaluate_per_example")
     score = partialmethod(_run, "score")

@@ -56,6 +56,7 @@ class RemoteLearner:
     ) -> None:
         self._group, self._training = group, spec.training
         self._examples: dict[str, list[AnyExample]] = {}
+        self._patients: Patients = []
         arguments = {
             "folder": model_folder and str(model_folder),
             "spec": spec.canonical_bytes().decode(),
@@ -141,7 +142,10 @@ class RemoteLearner:
         self, adapter: Tensors, examples: Sequence[AnyExample], patients: Patients, progress: ProgressCallback
     ) -> TrainedAdapter:
         """Compute `Learner.sum_clipped_gradients`, with the patients divided among the workers."""
-        arguments = {"adapter": adapter, "patients": patients}
+        if patients != self._patients:
+            self._group.call("set_patients", {"patients": patients}, lambda: progress(0, 1))
+            self._patients = list(patients)
+        arguments = {"adapter": adapter}
         return TrainedAdapter(**self._call("sum_clipped_gradients", examples, arguments, progress, (0, 1)))
 
     def evaluate(
