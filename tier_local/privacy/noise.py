@@ -7,7 +7,6 @@ or a backup could make a site use twice.
 import os
 import secrets
 from collections.abc import Sequence
-from itertools import compress
 
 import numpy as np
 from numpy.typing import NDArray
@@ -27,7 +26,7 @@ def sample_gaussian(count: int, std: float) -> NDArray[np.float64]:
 
 def sample_patients(patients: Patients, rate: float, max_records: int) -> list[list[int]]:
     """Include each patient independently (Poisson sampling), with up to `max_records` random examples."""
-    drawn = compress(patients, _sample_uniform(len(patients)) <= rate)
+    drawn = (patients[index] for index in np.flatnonzero(_sample_uniform(len(patients)) <= rate).tolist())
     return [sorted(secrets.SystemRandom().sample(each, min(len(each), max_records))) for each in drawn]
 
 

@@ -6,20 +6,23 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
+from weakref import WeakKeyDictionary
 
 from tier_local.common.errors import InvalidInputError
 from tier_local.compression import DeltaEncoder
 from tier_local.learning.kinds.base import AnyKind
 from tier_local.learning.plugins.trainers import TrainerProcess
+from tier_local.learning.training.task_model import AnyExample
 from tier_local.messages import JobHeader, Request, Train
 from tier_local.privacy.keys import SessionKey
+from tier_local.privacy.noise import Patients
 from tier_local.site.adapters import AdapterCache
 from tier_local.site.gpu_queue import GpuLease
 from tier_local.site.idle import IdleTimer, return_freed_memory, trim_heap
 from tier_local.site.permit import Permit
 from tier_local.site.policy.resources import restore_memory_limit
 from tier_local.site.policy.schema import ResourceLimits
-from tier_local.site.records import RecordCache, SiteDataset
+from tier_local.site.records import RecordCache, Selection
 from tier_local.site.secure_aggregation import PendingResult
 from tier_local.site.settings import SiteFile
 from tier_local.site.workers.group import WorkerGroup
@@ -52,8 +55,12 @@ class SiteCache:
     """For each site's data folder, the parent digest, round and inner round of its last training."""
     adapters: AdapterCache = field(default_factory=AdapterCache)
     """Files on disk that hold no records. They outlast the idle timeout."""
-    batches: dict[Path, tuple[SiteDataset, Iterator[Sequence[int]]]] = field(default_factory=dict)
-    """For each site's data folder, the examples and remaining batches of a round with gradient averaging."""
+    batches: WeakKeyDictionary[Selection, Iterator[Sequence[int]]] = field(default_factory=WeakKeyDictionary)
+    """The remaining batches of a round with gradient averaging, for as long as its records are in use."""
+    private_inputs: WeakKeyDictionary[Selection, tuple[Sequence[AnyExample], Patients]] = field(
+        default_factory=WeakKeyDictionary
+    )
+    """Likewise with shared noise: the examples with their label offsets, and each patient's indices."""
     trainers: dict[Path, tuple[Request, TrainerProcess]] = field(default_factory=dict)
     """For each site's data folder, its last request, and the plugin's trainer that waits for the next."""
     encoders: dict[Path, tuple[str, DeltaEncoder]] = field(default_factory=dict)
@@ -95,7 +102,9 @@ class SiteCache:
     def free(self) -> None:
         """Return the memory of the model and the tokenized records. The progress of rounds is kept."""
         was_loaded = self.kind is not None
-        self.records, self.batches = RecordCache(), {}
+        self.records = RecordCache()
+        self.batches.clear()
+        self.private_inputs.clear()
         self.kind = None
         self.drop_learner()
         self.drop_trainers()

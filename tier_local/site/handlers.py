@@ -236,7 +236,10 @@ class _Handlers:
 
     def _count(self) -> results.Counts:
         kind = load_task_kind(self.permit.site, self.permit.spec)
-        records, boundary = self.permit.records(kind, RecordCache()), ErrorBoundary()
+        # Counts often follow a validation. Without a loaded model, no idle timer would free the records.
+        is_loaded = self.cache.kind is not None and self.cache.task_digest == self.permit.spec.digest
+        records = self.permit.records(kind, self.cache.records if is_loaded else RecordCache())
+        boundary = ErrorBoundary()
         binned = bin_records(kind, records.selection, boundary)
         self.permit.site.log_skipped(boundary.pop_causes())
         return results.Counts(

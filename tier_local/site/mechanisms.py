@@ -62,6 +62,10 @@ class Mechanism(ABC):
         """
 
     @abstractmethod
+    def read_version(self) -> object:
+        """Return a value that changes whenever `select` could choose others of the same training records."""
+
+    @abstractmethod
     def charge(self) -> None:
         """Pay for an attempt to compute a result, before any record is parsed."""
 
@@ -130,6 +134,9 @@ class _Plain(Mechanism):
         heldout = usable.heldout.filter([index in is_pooled for index in range(len(records))])
         return Selection(heldout=heldout, is_pooled=[is_pooled[index] for index in sorted(is_pooled)])
 
+    def read_version(self) -> None:
+        return None
+
     def charge(self) -> None:
         pass
 
@@ -185,6 +192,14 @@ class _Private(Mechanism):
             heldout=self._claim(selection.heldout, "evaluate"),
             test=self._claim(selection.test, "validate"),
         )
+
+    def read_version(self) -> object:
+        # Claims are permanent, so only the patients' budgets matter.
+        if self._settings.unit == "record":
+            return None
+        scope, policy = self._scope, self._scope.require_policy()
+        with scope.lock_log() as (log, _), consent.open_ledger(scope.site.state_folder) as ledger:
+            return self._open_account(policy, log).read_enrollment_version(ledger, scope.use)
 
     def charge(self) -> None:
         policy = self._scope.require_policy()
@@ -279,7 +294,7 @@ class _Private(Mechanism):
         if not dataset.records:
             return dataset
         scope, unit = self._scope, self._settings.unit
-        unit_ids = [record.get_unit_id(unit) for record in dataset.records]
+        unit_ids = (record.get_unit_id(unit) for record in dataset.records)
         with consent.open_ledger(scope.site.state_folder) as ledger:
             is_free = ledger.claim_units(scope.spec.digest, use, unit_ids)
         if taken := is_free.count(False):

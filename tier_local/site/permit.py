@@ -56,7 +56,14 @@ from tier_local.site.policy.budgets import Workload, require_granted_result, req
 from tier_local.site.policy.egress import EgressLog, TrainingEvent, UnmaskingEvent, select_events
 from tier_local.site.policy.resources import limit_memory
 from tier_local.site.policy.schema import Policy, read_policy
-from tier_local.site.records import InventoryPermit, RecordCache, RecordStore, Selection, SiteDataset
+from tier_local.site.records import (
+    InventoryPermit,
+    RecordCache,
+    RecordStore,
+    RoundSelection,
+    Selection,
+    SiteDataset,
+)
 from tier_local.site.scope import Purpose, RequestScope
 from tier_local.site.secure_aggregation import describe_work, require_pinned_peers
 from tier_local.site.settings import SiteFile
@@ -254,11 +261,8 @@ class Permit(TaskPermit):
             raise PolicyRefusalError(Rule.DATASETS, "the permit does not cover opening the records")
         select = partial(self.mechanism.select, partial(self._store.read, kind, cache, self.check))
         saved, trains = None, isinstance(self.request, Train)
-        if self.spec.shares_noise:
-            # Every step is charged, and none is replayed: its peers' noise would differ the second time.
-            selection = select(self._begin_and_charge)
-        elif trains and self.spec.training.gradient_averaging:
-            selection = self._select_once_per_round(partial(select, self._begin), cache)
+        if trains and self.spec.training.gradient_averaging:
+            selection = self._select_once_per_round(select, cache)
         elif trains and start is not None:
             selection, saved = self._resume(select, start)
         else:
@@ -363,17 +367,30 @@ class Permit(TaskPermit):
         selection = select(begin)
         return selection, saved
 
-    def _select_once_per_round(self, select: Callable[[], Selection], cache: RecordCache) -> Selection:
-        """Read and log the records only for a round's first gradient, and after any change."""
-        folder, version = self.site.data_folder, self._store.read_version()
-        cached_version, selection = cache.rounds.pop(folder, (None, Selection()))
-        if cached_version == version and self.request.inner_round.number > 1:
-            self._begin(len(selection.training.records))
+    def _select_once_per_round(
+        self, select: Callable[[Callable[[int], object]], Selection], cache: RecordCache
+    ) -> Selection:
+        """Select and log the records only for a round's first gradient, and after any change."""
+        folder, store, counts = self.site.data_folder, self._store, list[int]()
+        logged_version = store.read_version()
+        version = logged_version, store.read_file_version(), self.mechanism.read_version()
+
+        def begin(records: int) -> None:
+            counts.append(records)
+            # With shared noise, every step is charged, and none is replayed: its peers' noise would differ.
+            self._begin_and_charge(records)
+
+        known = cache.rounds.pop(folder, None)
+        if known is not None and known.version == version and self.request.inner_round.number > 1:
+            begin(known.count)
         else:
-            selection = select()
-            self._store.log_use(selection.records)
-        cache.rounds[folder], self._logged_version = (version, selection), version
-        return selection
+            # Or the site would hold both the old and the new records of a replaced file.
+            del known
+            selection = select(begin)
+            store.log_use(selection.records)
+            known = RoundSelection(version, counts[0], selection)
+        cache.rounds[folder], self._logged_version = known, logged_version
+        return known.selection
 
     def _log_record_use(self) -> None:
         # Forget them: the permit of a held result outlasts the site's idle timeout.

@@ -1,6 +1,6 @@
 """The only code that reads a hospital's registered records. All other code reaches it through a permit."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence, Set
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -15,13 +15,16 @@ from tier_local.learning.data.records import (
     RECORD_FILES,
     TEST_FILE,
     TRAINING_FILE,
+    FileVersion,
     Record,
     count_lines,
     count_records,
     names_patients,
+    read_file_version,
     read_json_lines,
     read_records,
     read_records_by_line,
+    read_records_lazily,
 )
 from tier_local.learning.data.rejected import RejectedCounts
 from tier_local.learning.kinds.base import AnyKind, EncodedDataset
@@ -78,17 +81,49 @@ class Selection:
         return [record for part in self.parts for record in part.records]
 
 
+@dataclass(frozen=True)
+class _EncodedFile:
+    """The tokenized records of one file.
+
+    Attributes:
+        version: The file's version when it was read.
+        withdrawn: The hashes of the withdrawals that have been applied.
+        records: All other records that could be parsed.
+        dataset: Those of them that could be tokenized.
+    """
+
+    version: FileVersion
+    withdrawn: Set[bytes]
+    records: Sequence[Record]
+    dataset: SiteDataset
+
+
+@dataclass(frozen=True)
+class RoundSelection:
+    """The records of a round with gradient averaging, which the consent ledger has as used.
+
+    Attributes:
+        version: Stands for all that the selection depends on. It holds for the steps that have the same.
+        count: The number of records to which the policy's limits apply.
+        selection: The records.
+    """
+
+    version: object
+    count: int
+    selection: Selection
+
+
 @dataclass
 class RecordCache:
     """The tokenized records of one task, which only permits read.
 
     Attributes:
-        encoded: For each file, the records that were last tokenized and the result.
-        rounds: For each data folder, the version and the selection of its round with gradient averaging.
+        files: The records of each file.
+        rounds: For each data folder, its latest round's share of them.
     """
 
-    encoded: dict[Path, tuple[Sequence[Record], SiteDataset]] = field(default_factory=dict)
-    rounds: dict[Path, tuple[str, Selection]] = field(default_factory=dict)
+    files: dict[Path, _EncodedFile] = field(default_factory=dict)
+    rounds: dict[Path, RoundSelection] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)
@@ -118,7 +153,7 @@ class InventoryPermit:
         """Yield all readable records. A missing or damaged file must not prevent a withdrawal."""
         for name in RECORD_FILES:
             with suppress(InvalidInputError):
-                yield from read_records_by_line(self._folder / name, lambda _: None).values()
+                yield from read_records_lazily(self._folder / name)
 
 
 class RecordStore:
@@ -140,8 +175,7 @@ class RecordStore:
     def hash_permissions(self) -> str:
         """Return a digest of the hospital's current policy and of the withdrawals of consent."""
         policy = self._scope.require_policy()
-        with consent.open_ledger(self._site.state_folder) as ledger:
-            return sha256_digest(b"".join([policy.digest.encode(), *sorted(ledger.withdrawn_hashes())]))
+        return sha256_digest(b"".join([policy.digest.encode(), *sorted(self._read_withdrawn())]))
 
     def read_version(self) -> str:
         """Return a text that changes with the job's file, the policy and the withdrawals of consent."""
@@ -153,6 +187,10 @@ class RecordStore:
             version += f" {status.st_size} {status.st_mtime_ns}"
         return version
 
+    def read_file_version(self) -> FileVersion:
+        """Return the version of the job's file. Unlike `read_version`, it differs in every copy."""
+        return read_file_version(self._get_file(self._scope.use))
+
     def read_raw(self, use: Part, on_unusable: Callable[[str], None] | None = None) -> Sequence[Record]:
         """Read the records of one part as `read_records` does, without the withdrawn ones.
 
@@ -160,10 +198,7 @@ class RecordStore:
             PolicyRefusalError: The request was not admitted for this use, or the policy now forbids it.
         """
         scope, file = self._scope, self._get_file(use)
-        is_covered = scope.purpose == "personalize" or scope.use in (use, *_JOBS_ON_ALL_PARTS)
-        if not (scope.is_admitted and is_covered):
-            raise PolicyRefusalError(Rule.DATASETS, f"no permit covers the records for '{use}'")
-        scope.require_policy()
+        self._require_permit(use)
         if self._lacks(use):
             return ()
         records, privacy = read_records(file, scope.spec.data, on_unusable), scope.spec.privacy
@@ -181,30 +216,29 @@ class RecordStore:
 
         Args:
             kind: Tokenizes them.
-            cache: Saves tokenizing the same records again.
+            cache: Saves reading and tokenizing a file again, unless it has changed.
             check: Called now and then. May raise to stop the work.
             use: `evaluate` reads the held-out records, `train` the training records, and `test` the rest.
         """
-        file, reasons = self._get_file(use), list[str]()
-        # Only a rehearsal raises for a record that does not fit the task. A server could otherwise probe,
-        # with a task that omits one label, whether any patient has that label.
-        strict = self._scope.purpose == "rehearse"
-        on_unusable = None if strict else reasons.append
-        # Read even if cached, so that an edit or a withdrawal takes effect in the next inner round.
-        records = self.read_raw(use, on_unusable)
+        self._require_permit(use)
         if self._lacks(use):
             return EncodedDataset([], [], [], 0)
-        if strict and not records:
-            # The encoder would misreport an empty list as records that are too long.
-            raise PolicyRefusalError(Rule.MIN_RECORDS, "there are 0 usable records: all were withdrawn")
-        if file not in cache.encoded or cache.encoded[file][0] != records:
-            cache.encoded[file] = records, kind.encode(records, check, on_unusable)
-        _, encoded = cache.encoded[file]
-        if encoded.lacked_memory:
-            del cache.encoded[file]
-        if reasons:
-            first = "; ".join(reasons[:_MAX_LOGGED_REASONS])
-            self._site.log_locally(f"skipped {len(reasons)} records that do not fit the task, first: {first}")
+        # Both are read at every call, so that an edit or a withdrawal takes effect in the next inner round.
+        file, withdrawn = self._get_file(use), self._read_withdrawn()
+        version = read_file_version(file)
+        if (
+            file in cache.files
+            and cache.files[file].version == version
+            and cache.files[file].withdrawn <= withdrawn
+        ):
+            self._scope.has_opened_records = True
+            found = self._apply_withdrawals(cache.files.pop(file), withdrawn, kind, check)
+        else:
+            # First, or the site would hold two copies of its records.
+            cache.files.pop(file, None)
+            found = _EncodedFile(version, withdrawn, *self._encode(kind, check, use))
+        if not (encoded := found.dataset).lacked_memory:
+            cache.files[file] = found
         if use != "train" or self._scope.use == "validate":
             return encoded
         limit = self._scope.require_policy().max_completion_tokens
@@ -247,14 +281,61 @@ class RecordStore:
         with consent.open_ledger(self._site.state_folder) as ledger:
             ledger.log_use(round_info, records, int(self._scope.clock()))
 
+    def _require_permit(self, use: Part) -> None:
+        scope = self._scope
+        is_covered = scope.purpose == "personalize" or scope.use in (use, *_JOBS_ON_ALL_PARTS)
+        if not (scope.is_admitted and is_covered):
+            raise PolicyRefusalError(Rule.DATASETS, f"no permit covers the records for '{use}'")
+        scope.require_policy()
+
+    def _read_withdrawn(self) -> set[bytes]:
+        with consent.open_ledger(self._site.state_folder) as ledger:
+            return ledger.withdrawn_hashes()
+
+    def _encode(
+        self, kind: AnyKind, check: Callable[[], None], use: Part
+    ) -> tuple[Sequence[Record], SiteDataset]:
+        """Return the records of `read_raw`, and their examples."""
+        # Only a rehearsal raises for a record that does not fit the task. A server could otherwise probe,
+        # with a task that omits one label, whether any patient has that label.
+        strict, reasons = self._scope.purpose == "rehearse", list[str]()
+        on_unusable = None if strict else reasons.append
+        records = self.read_raw(use, on_unusable)
+        if strict and not records:
+            # The encoder would misreport an empty list as records that are too long.
+            raise PolicyRefusalError(Rule.MIN_RECORDS, "there are 0 usable records: all were withdrawn")
+        dataset = kind.encode(records, check, on_unusable, self._site.threads)
+        if reasons:
+            first = "; ".join(reasons[:_MAX_LOGGED_REASONS])
+            self._site.log_locally(f"skipped {len(reasons)} records that do not fit the task, first: {first}")
+        return records, dataset
+
+    def _apply_withdrawals(
+        self, known: _EncodedFile, withdrawn: Set[bytes], kind: AnyKind, check: Callable[[], None]
+    ) -> _EncodedFile:
+        """Forget the records that were withdrawn since `known` was read, and keep the others' examples."""
+        with consent.open_ledger(self._site.state_folder) as ledger:
+            records = ledger.without_withdrawn(known.records)
+        kept, too_long = set(map(id, records)), known.dataset.too_long
+        dataset = known.dataset.filter([id(each) in kept for each in known.dataset.records])
+        if too_long and len(records) - len(dataset.records) < len(known.records) - len(known.dataset.records):
+            # A withdrawn record has no example, and must not count as too long any more.
+            skipped = kept.difference(map(id, dataset.records))
+            too_long = kind.encode(
+                [each for each in records if id(each) in skipped], check, lambda _: None
+            ).too_long
+        return _EncodedFile(known.version, withdrawn, records, replace(dataset, too_long=too_long))
+
     def _find_excluded(self, usable: Sequence[Record]) -> Excluded:
-        known, privacy = {(each.identity, each.patient) for each in usable}, self._scope.spec.privacy
+        def identify(record: Record) -> tuple[str, bytes | None]:
+            return sha256_digest(record.identity.encode()), record.patient
+
+        known, privacy = set(map(identify, usable)), self._scope.spec.privacy
         others = [
             each
             for file in filter(Path.exists, map(self._site.data_folder.joinpath, RECORD_FILES))
-            for each in read_records_by_line(file, lambda _: None).values()
-            if (each.identity, each.patient) not in known
-            and (each.patient or privacy is None or privacy.unit == "record")
+            for each in read_records_lazily(file)
+            if identify(each) not in known and (each.patient or privacy is None or privacy.unit == "record")
         ]
         with consent.open_ledger(self._site.state_folder) as ledger:
             unusable = ledger.without_withdrawn(others)

@@ -25,6 +25,7 @@ from tier_local.aggregation import masked_sums
 from tier_local.aggregation.fedavg import compute_site_weights
 from tier_local.aggregation.votes import compute_vote_scales
 from tier_local.common.errors import PolicyRefusalError
+from tier_local.common.parallel import map_in_threads
 from tier_local.common.rules import Rule
 from tier_local.messages import Mask, Request, Unmask
 from tier_local.privacy.masking import MaskingSession, dither
@@ -126,7 +127,7 @@ class PendingResult:
             )
         std = spec.privacy.noise_multiplier / math.sqrt(1 if others else len(keys))
         terms = masked_sums.iter_update_terms(spec, request.part, gradient.adapter, self._start, self._start)
-        noisy = (each + sample_gaussian(each.size, std) for each in terms)
+        noisy = map_in_threads(lambda each: each + sample_gaussian(each.size, std), terms, self._site.threads)
         return MaskedValues(self._session.mask(noisy, masked_sums.NOISY_RESOLUTION), signature)
 
 

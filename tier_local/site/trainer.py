@@ -49,7 +49,7 @@ class Trainer:
         self._permit, self._model, self._start, self._progress = permit, model, start, progress
         self._site, self._spec, self._request = permit.site, permit.spec, permit.request
         self._dataset, self._steps, self._saved = records.selection.training, records.steps, records.saved
-        job = permit.request.job
+        self._selection, job = records.selection, permit.request.job
         self._seed = batch_seed(
             self._spec.training.seed, self._site.site, job.parent_digest, job.round_number
         )
@@ -96,20 +96,20 @@ class Trainer:
         def check(*_: int) -> None:
             self._permit.check()
 
-        if (patients := mechanism.group(dataset)) is None:
+        if self._selection not in cache.private_inputs and (patients := mechanism.group(dataset)) is not None:
+            cache.private_inputs[self._selection] = mechanism.add_offsets(dataset), patients
+        if (private := cache.private_inputs.get(self._selection)) is None:
             gradient = learner.compute_gradient(self._start, dataset.examples, self._next_batch(cache), check)
         else:
-            gradient = learner.sum_clipped_gradients(
-                self._start, mechanism.add_offsets(dataset), patients, check
-            )
+            gradient = learner.sum_clipped_gradients(self._start, *private, check)
         self._progress(self._request.inner_round.number, self._request.inner_round.total)
         return self._finish(gradient.tensors, gradient)
 
     def _next_batch(self, cache: SiteCache) -> Sequence[int]:
-        folder, step = self._site.data_folder, self._request.inner_round.number - 1
-        if folder not in cache.batches or cache.batches[folder][0] is not self._dataset:
-            cache.batches[folder] = self._dataset, islice(self._iter_batches(), step, None)
-        return next(cache.batches[folder][1])
+        if self._selection not in cache.batches:
+            step = self._request.inner_round.number - 1
+            cache.batches[self._selection] = islice(self._iter_batches(), step, None)
+        return next(cache.batches[self._selection])
 
     def _iter_batches(self) -> Iterator[Sequence[int]]:
         examples, min_records = self._dataset.examples, self._permit.read_policy().min_group_records

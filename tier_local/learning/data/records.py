@@ -15,12 +15,12 @@ import re
 import unicodedata
 from abc import abstractmethod
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property, lru_cache
 from pathlib import Path
-from typing import Annotated, Any, Literal, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple, TypeVar
 from uuid import UUID
 
 from pydantic import BaseModel, ConfigDict, Field, StrictStr, ValidationError
@@ -44,6 +44,8 @@ _MAX_IMAGE_BYTES = 5 * MAX_IMAGE_SIZE**2
 """In base64, of a PNG whose colours do not compress."""
 
 MessageRole = Literal["system", "user", "assistant"]
+FileVersion = tuple[int, int, int] | None
+"""A file's inode, size and time of change; None if it is missing."""
 _Parsed = TypeVar("_Parsed")
 
 
@@ -81,7 +83,7 @@ class Record:
     subgroup_fields: Mapping[str, Any] | None = None
     image: str | None = None
 
-    @cached_property
+    @property
     def parts(self) -> list[tuple[str, str]]:
         """A digest of any image's original, and then each message's role and text."""
         # The URL's header names the original.
@@ -89,8 +91,13 @@ class Record:
         return image + [(message.role, message.content) for message in self.messages]
 
     @cached_property
+    def ledger_hashes(self) -> dict[bytes, bytes]:
+        """The keyed hashes of `identity` that consent ledgers have computed, by the id of their key."""
+        return {}
+
+    @property
     def identity(self) -> str:
-        """The content by which the consent ledger recognizes the record."""
+        """The content by which the consent ledger recognizes the record. It is larger than the record."""
         if self.fields is not None:
             # Two patients often have the same row in a table.
             return json.dumps([_normalize(self.fields), (self.patient or b"").hex()], sort_keys=True)
@@ -259,12 +266,12 @@ def read_records(
 
 
 def count_lines(path: Path) -> int:
-    """Count the non-empty lines of a file without parsing them.
+    """Count the non-empty lines of a file without parsing them. An unchanged file is read only once.
 
     Raises:
         InvalidInputError: The file cannot be read or is empty.
     """
-    return len(_read(path, lambda _line: None))
+    return _scan_file(path, read_file_version(path)).lines
 
 
 def read_json_lines(path: Path) -> list[bytes]:
@@ -292,6 +299,11 @@ def read_records_by_line(path: Path, on_unusable: Callable[[str], None] | None =
     return _read(path, parse_record, on_unusable)
 
 
+def read_records_lazily(path: Path) -> Iterator[Record]:
+    """Like `read_records_by_line`, but yield the records one by one, and skip malformed lines."""
+    return (record for _, record in _iter_lines(path, parse_record, lambda _: None))
+
+
 def parse_record(line: bytes) -> Record:
     """Parse one JSON line without reference to a task, so with stratum 0. Raises `InvalidRecordError`."""
     line_type = next((each for key, each in _LINE_TYPES_BY_KEY.items() if _has_key(line, key)), _TextLine)
@@ -306,7 +318,28 @@ def export_record(record: Record, data: Data) -> dict[str, Any]:
 
 def names_patients(path: Path) -> bool:
     """Return whether any line of a file names its patient. Raises `InvalidInputError` if it is unreadable."""
-    return any(_read(path, lambda line: bool(re.search(rb'"patient"\s*:\s*"[0-9a-f]{32}"', line))).values())
+    return _scan_file(path, read_file_version(path)).names_patients
+
+
+def read_file_version(path: Path) -> FileVersion:
+    """Return what changes whenever a file is written or replaced. Call it before reading the file."""
+    try:
+        status = path.stat()
+    except OSError:
+        # Reading the file reports the cause.
+        return None
+    return status.st_ino, status.st_size, status.st_ctime_ns
+
+
+class _Scan(NamedTuple):
+    lines: int
+    names_patients: bool
+
+
+@lru_cache(maxsize=64)
+def _scan_file(path: Path, _version: FileVersion) -> _Scan:
+    found = _read(path, lambda line: bool(re.search(rb'"patient"\s*:\s*"[0-9a-f]{32}"', line)))
+    return _Scan(len(found), any(found.values()))
 
 
 def hash_record_files(folder: Path) -> str | None:
@@ -333,8 +366,7 @@ def _hash_files(folder: Path) -> dict[str, str]:
     digests = {}
     for name in RECORD_FILES:
         with suppress(FileNotFoundError):
-            status = (folder / name).stat()
-            digests[name] = _hash_file(folder / name, (status.st_ino, status.st_size, status.st_ctime_ns))
+            digests[name] = _hash_file(folder / name, read_file_version(folder / name))
     return digests
 
 
@@ -343,7 +375,7 @@ def _combine_digests(digests: Mapping[str, str]) -> str:
 
 
 @lru_cache(maxsize=64)
-def _hash_file(path: Path, _version: object) -> str:
+def _hash_file(path: Path, _version: FileVersion) -> str:
     with path.open("rb") as file:
         return format_digest(hashlib.file_digest(file, "sha256").digest())
 
@@ -352,7 +384,7 @@ def group_by_unit(records: Iterable[Record], unit: PrivacyUnit) -> list[list[int
     """Return the indices of each patient's records, or of each record's copies. See `Record.get_unit_id`."""
     groups = defaultdict(list)
     for index, record in enumerate(records):
-        groups[record.get_unit_id(unit)].append(index)
+        groups[hashlib.sha256(record.get_unit_id(unit)).digest()].append(index)
     return list(groups.values())
 
 
@@ -422,22 +454,27 @@ def _has_key(line: bytes, key: bytes) -> bool:
 def _read(
     path: Path, read_line: Callable[[bytes], _Parsed], on_unusable: Callable[[str], None] | None = None
 ) -> dict[int, _Parsed]:
-    records = {}
+    records = dict(_iter_lines(path, read_line, on_unusable))
+    if not records and on_unusable is None:
+        raise InvalidInputError(f"{path} contains no record")
+    return records
+
+
+def _iter_lines(
+    path: Path, read_line: Callable[[bytes], _Parsed], on_unusable: Callable[[str], None] | None
+) -> Iterator[tuple[int, _Parsed]]:
     with explain_os_error(f"cannot read the records {path}"), path.open("rb") as lines:
         for number, line in enumerate(lines, start=1):
             line = line.removeprefix(codecs.BOM_UTF8) if number == 1 else line
             if not line.strip():
                 continue
             try:
-                records[number] = read_line(line)
+                yield number, read_line(line)
             except InvalidRecordError as error:
                 reason = f"{path} line {number}: {error}"
                 if on_unusable is None:
                     raise InvalidInputError(reason) from None
                 on_unusable(reason)
-    if not records and on_unusable is None:
-        raise InvalidInputError(f"{path} contains no record")
-    return records
 
 
 class RecordReader:

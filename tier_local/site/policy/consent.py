@@ -105,6 +105,7 @@ class ConsentLedger:
 
     def __init__(self, database: sqlite3.Connection, key: bytes) -> None:
         self._database, self._key = database, key
+        self._key_id = self.keyed_hash(b"key id")
         self._added: dict[str, set[bytes]] = {table: set() for table in _MARKED_COLUMNS}
 
     def hash_records(self, records: Iterable[Record]) -> set[bytes]:
@@ -127,7 +128,7 @@ class ConsentLedger:
         return [
             each
             for each in records
-            if withdrawn.isdisjoint((each.patient, self._hash(each), self._hash(replace(each, patient=None))))
+            if withdrawn.isdisjoint((each.patient, self._hash(each), self._hash_without_patient(each)))
         ]
 
     def log_use(self, round_info: RoundInfo, records: Sequence[Record], now_unix_s: int) -> None:
@@ -225,7 +226,7 @@ class ConsentLedger:
         patients = {patient for patient, _ in links}
         return [
             each.patient in patients
-            or self._hash(replace(each, patient=None)) in (unnamed if each.patient else used)
+            or self._hash_without_patient(each) in (unnamed if each.patient else used)
             for each in records
         ]
 
@@ -252,7 +253,7 @@ class ConsentLedger:
         rows = [(min_records, b"".join(group)) for group in groups]
         self._database.executemany("INSERT INTO vote_groups VALUES (?, ?)", rows)
 
-    def claim_units(self, task_digest: str, use: JobKind, unit_ids: Sequence[bytes]) -> list[bool]:
+    def claim_units(self, task_digest: str, use: JobKind, unit_ids: Iterable[bytes]) -> list[bool]:
         """Reserve patients or records for a private task's training, votes or tests, whichever asks first.
 
         Returns:
@@ -269,6 +270,12 @@ class ConsentLedger:
         """Return who took part in each private task, as the `keyed_hash` of each patient's hash."""
         return _read_participants(self._database)
 
+    def count_other_enrollments(self, own: TaskParticipation) -> int:
+        """Count how often `add_participants` has added someone to any participation but `own`."""
+        header = _encode_header(own)
+        query = "SELECT count(*) FROM participants WHERE substr(entry, 1, ?) != ?"
+        return int(self._database.execute(query, (len(header), header)).fetchone()[0])
+
     def list_private_patients(self) -> set[bytes]:
         """Return everyone who is in `read_participants`."""
         return set[bytes]().union(*self.read_participants().values())
@@ -277,7 +284,7 @@ class ConsentLedger:
         """Store that these patients take part in a private task, or that it has found nobody to take part."""
         known = self.read_participants().get(participation)
         if known is None or (hashes := hashes - known):
-            entry = b"".join([json.dumps(participation).encode(), b"\n", *sorted(hashes)])
+            entry = b"".join([_encode_header(participation), *sorted(hashes)])
             self._added["participants"].add(entry)
             self._database.execute("INSERT INTO participants VALUES (?)", [entry])
 
@@ -341,7 +348,14 @@ class ConsentLedger:
         return hmac.digest(self._key, content, "sha256")[:_HASH_BYTES]
 
     def _hash(self, record: Record) -> bytes:
-        return self.keyed_hash(record.identity.encode())
+        if self._key_id not in (hashes := record.ledger_hashes):
+            hashes[self._key_id] = self.keyed_hash(record.identity.encode())
+        return hashes[self._key_id]
+
+    def _hash_without_patient(self, record: Record) -> bytes:
+        # Only a table's row has its patient in its identity.
+        is_same = record.fields is None or record.patient is None
+        return self._hash(record if is_same else replace(record, patient=None))
 
 
 def find_first_training_uses(uses: Iterable[RecordUse]) -> list[RecordUse]:
@@ -418,6 +432,10 @@ def _require_marks(ledger: ConsentLedger, marks: Marks, folder: Path) -> list[Ma
             f"latest backup's ledger back, delete {folder / MARKS_FOLDER}/ledger-*, and repeat all "
             "later opt-outs",
         ) from None
+
+
+def _encode_header(participation: TaskParticipation) -> bytes:
+    return json.dumps(participation).encode() + b"\n"
 
 
 def _read_participants(database: sqlite3.Connection) -> dict[TaskParticipation, set[bytes]]:

@@ -64,6 +64,20 @@ class PatientBudgets:
 
         return {each for each in patients if is_spent(_find_own(participants, each))}
 
+    def read_version(self, ledger: ConsentLedger) -> object:
+        """Return a value that changes whenever `find_spent` could return other patients. It reads none.
+
+        The steps of this task, and of other approved tasks that protect patients, leave it as it is, because
+        their ε is already reserved.
+        """
+        (use,) = self.uses
+        own = TaskParticipation.from_use(self.task_digest, use)
+        charged = _list_participations(self._charges)
+        statistics = {each for each in charged if each.is_statistics}
+        # What a task adds to a patient's total depends only on which of its two participations they have.
+        reserved = [self._reserve(each) for each in (set(), statistics, charged - statistics, charged)]
+        return self.policy.privacy, reserved, ledger.count_other_enrollments(own)
+
     def compute_sum(self, usage: Usage) -> Privacy:
         """Return the total of a patient who was in every task, once this one has reached `usage`."""
         tasks = _sum_tasks(self._charges, _list_participations(self._charges))
@@ -80,6 +94,10 @@ class PatientBudgets:
 
     def _compute_reserved(self, known: Set[TaskParticipation]) -> float:
         """Return a patient's total if they join this task, and their approved tasks spend all they may."""
+        return compose_tasks(self._reserve(known).values(), self.policy.privacy.delta)
+
+    def _reserve(self, known: Set[TaskParticipation]) -> dict[str, tuple[DifferentialPrivacy, Usage]]:
+        """Return the settings and the work of each task in that total."""
         own = {*known, *(TaskParticipation.from_use(self.task_digest, use) for use in self.uses)}
         tasks = {self.task_digest: (self.settings, Usage())} | _sum_tasks(self._charges, own)
         grants = self.policy.grants
@@ -91,7 +109,7 @@ class PatientBudgets:
                     tasks[task] = settings, usage._replace(statistics=limits.statistics)
                 else:
                     tasks[task] = settings, limits._replace(statistics=usage.statistics)
-        return compose_tasks(tasks.values(), self.policy.privacy.delta)
+        return tasks
 
 
 def compute_highest_total(rows: Sequence[EgressRow], ledger: ConsentLedger, delta: float) -> float:

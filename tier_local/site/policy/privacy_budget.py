@@ -151,6 +151,10 @@ class TaskAccount:
             ledger.add_participants(participation, enrolled)
         return {hashes[each] for each in enrolled}
 
+    def read_enrollment_version(self, ledger: consent.ConsentLedger, use: JobKind) -> object:
+        """Return a value that changes whenever `enroll` could return others of the same patients."""
+        return None if self.has_waiver else self._view_patients(use).read_version(ledger)
+
     def exhaust(self, now_unix_s: int) -> None:
         """Charge the rest of the task's budget, even beyond the hospital's, and leave no charge unused."""
         spent, limits = sum_usage(self._charges.values()), Usage.from_limits(self.settings)

@@ -194,7 +194,7 @@ def test_a_record_that_lacked_memory_is_encoded_again(private_task: DraftedTask,
         fail(patch, "encoding", MemoryError)
         decode_success(run_request(settings, private_task.spec, "train", private_task.initial, cache=cache))
     decode_success(run_request(settings, private_task.spec, "train", private_task.initial, cache=cache))
-    assert {len(each.examples) - len(records) for records, each in cache.records.encoded.values()} == {0}
+    assert {len(each.dataset.examples) - len(each.records) for each in cache.records.files.values()} == {0}
 
 
 @pytest.mark.parametrize(

@@ -97,6 +97,11 @@ def test_no_clip_norm_rounds_the_noise_away(tmp_path: Path, measure_noise: Any, 
     assert measure_noise(network) == pytest.approx(1, rel=0.1)
 
 
+def test_threads_draw_the_same_amount_of_noise(tmp_path: Path, measure_noise: Any) -> None:
+    (network := create(tmp_path, EVERYONE)).configure(threads_per_site=2)
+    assert measure_noise(network) == pytest.approx(1, rel=0.1)
+
+
 def test_a_server_gains_nothing_by_posing_as_a_peer(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, measure_noise: Any
 ) -> None:

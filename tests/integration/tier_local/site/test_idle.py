@@ -54,7 +54,7 @@ def test_model_is_kept_until_the_timeout_and_then_loaded_again(warm: WarmSite) -
     assert not warm.freed.is_set()
     warm.train(idle_timeout_seconds=0.1)
     assert warm.freed.wait(60)
-    assert not warm.cache.records.encoded
+    assert not warm.cache.records.files
     warm.train()
 
 

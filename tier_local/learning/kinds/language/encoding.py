@@ -21,7 +21,7 @@ from bisect import bisect_right
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
-from itertools import pairwise
+from itertools import chain, compress, count, pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -65,6 +65,10 @@ _PROBE = "x"
 _IGNORE_INDEX = -100
 _MAX_TEXT_CHARACTERS = 2 * MAX_RECORD_BYTES
 """A tokenizer that runs out of memory aborts the process, so a template must not inflate a record."""
+_MAX_CONCURRENT_CHARACTERS = 100_000
+"""For the same reason, longer texts are tokenized by one thread at a time."""
+_MAX_THREADS = 8
+"""More would only wait for the GIL, under which templates are rendered."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -173,6 +177,7 @@ class Encoder(RecordEncoder[Example]):
         data = require_language_data(data)
         self.tokenizer, self.data, self.images = tokenizer, data, images
         self.synthetic_image = images.probe if images else None
+        self.max_encoding_threads = 1 if images else _MAX_THREADS
         self.chat_template = (
             _FIXED_DATE
             + get_chat_template(
@@ -325,7 +330,10 @@ class Encoder(RecordEncoder[Example]):
         if self.data.too_long == "split":
             return full if plan_windows(full.loss_mask, limit) else None
         if not isinstance(self.data, ChoicesData):
-            cut = replace(full, input_ids=full.input_ids[:limit], loss_mask=full.loss_mask[:limit])
+            # Copies, because a view would keep all tokens in memory.
+            cut = replace(
+                full, input_ids=full.input_ids[:limit].copy(), loss_mask=full.loss_mask[:limit].copy()
+            )
             return cut if cut.loss_mask.any() else None
         data, text = self.data, record.messages[-1].content
 
@@ -597,21 +605,27 @@ class Encoder(RecordEncoder[Example]):
         """Return the token ids with their start and end character offsets, each of shape `(T,)`."""
         if len(text) > _MAX_TEXT_CHARACTERS:
             raise InvalidInputError("the base model's chat template makes the record far too long")
-        tokens, starts, ends, index = [], [], [], 0
+        tokens, offsets, index = list[int](), list[NDArray[np.int64]](), 0
+        backend = self.tokenizer.backend_tokenizer
         for segment in text.split(_SPLIT_MARKER):
-            encoding = self.tokenizer.backend_tokenizer.encode(segment, add_special_tokens=False)
-            for token, (start, end) in zip(encoding.ids, encoding.offsets, strict=True):
-                if (name := self._control_names.get(token)) and name not in segment[start:end]:
+            if len(text) <= _MAX_CONCURRENT_CHARACTERS:
+                # Only this method releases the GIL.
+                (encoding,) = backend.encode_batch([segment], add_special_tokens=False)
+            else:
+                encoding = backend.encode(segment, add_special_tokens=False)
+            ids, spans = encoding.ids, encoding.offsets
+            for position in compress(count(), map(self._control_names.__contains__, ids)):
+                if (name := self._control_names[ids[position]]) not in segment[slice(*spans[position])]:
                     raise InvalidInputError(
                         f"the base model's tokenizer turns some of the text into its control token {name!r}"
                     )
-            tokens += encoding.ids
-            starts += [index + start for start, _ in encoding.offsets]
-            ends += [index + end for _, end in encoding.offsets]
+            tokens += ids
+            offsets.append(index + np.fromiter(chain.from_iterable(spans), np.int64, 2 * len(spans)))
             index += len(segment) + len(_SPLIT_MARKER)
         if self._bos_prefix and tokens[:1] != self._bos_prefix:
-            tokens, starts, ends = self._bos_prefix + tokens, [0, *starts], [0, *ends]
-        return np.array(tokens, dtype=np.int32), np.array(starts), np.array(ends)
+            tokens, offsets = self._bos_prefix + tokens, [np.zeros(2, np.int64), *offsets]
+        starts, ends = np.concatenate(offsets).reshape(-1, 2).T
+        return np.array(tokens, dtype=np.int32), starts, ends
 
 
 def _message(role: str, content: str) -> dict[str, str]:
