@@ -55,7 +55,7 @@ _TRAINERS: dict[str, tuple[str, str, dict[str, bool]]] = {
     "ours_nf4": ("_speed_learner", "train_on_small_gpu", {}),
 }
 """Each trainer's module, function and options. `peer_without_liger` also runs if `best_peer` fails."""
-_OTHER_PARTS = ("counts", "overhead")
+_OTHER_PARTS = ("counts", "round", "overhead")
 _RATIOS = (
     ("vs_stock_trl", "ours", ("nvflare", "flowertune"), 2),
     ("vs_best_peer", "ours", ("best_peer", "peer_without_liger"), 1.1),
@@ -73,7 +73,7 @@ _PEAK_FLOPS = {
 """Dense bfloat16 FLOP/s from NVIDIA's data sheets, by a part of the GPU's name. The first match counts."""
 _SMOL, _MODEL_CACHE = "135M", Path("var/models")
 _RECORDS, _PATIENTS, _MEAN_TOKENS = (BATCH_SIZE, 4, 16) if TINY else (8 * BATCH_SIZE, 256, MEAN_TOKENS)
-_OVERHEAD_RECORDS = 200 if TINY else 32_000
+_ROUND_NOTES, _OVERHEAD_RECORDS = (100, 200) if TINY else (5000, 32_000)
 _MODEL_BYTES = 20 * 10**9
 _TRAINER_TIMEOUT_S, _STOP_TIMEOUT_S = 240, 30
 _MAX_TRACEBACK_CHARACTERS = 2500
@@ -94,7 +94,7 @@ class Plan:
         who: Keys of `_TRAINERS`, and `_OTHER_PARTS`. Default: all that the rows need.
         folder: Keeps the random models for further runs. Default: a temporary one, in memory if they fit.
         patients: The patients of a private step.
-        timeout_s: No trainer runs beyond this time from the start.
+        timeout_s: No trainer and no round runs beyond this time from the start.
     """
 
     models: Sequence[str] = ()
@@ -124,6 +124,8 @@ def run(plan: Plan | None = None) -> Iterator[Row]:
         yield from _compare(workloads, results)
         if plan.includes("counts"):
             yield from _count(workloads, results, plan.patients)
+        if plan.includes("round"):
+            yield from _measure_round(workloads, deadline_s - time.monotonic())
         if plan.includes("overhead"):
             yield _measure_overhead()
 
@@ -327,6 +329,19 @@ def _count(workloads: Mapping[str, Workload], results: _Results, patients: int) 
             yield Row.without_target(f"speed.{kind}_{name}", result.counts[name], "", _COUNTS[name])
 
 
+def _measure_round(workloads: Mapping[str, Workload], timeout_s: float) -> Iterator[Row]:
+    """Yield the rows of a deployed round of the first model. On a CPU, only the narrow one is fast enough."""
+    from tests.bench import _speed_round
+
+    model, workload = next(iter(workloads.items()))
+    if not workload.is_on_gpu and model != "narrow":
+        yield Row.unmeasured(_speed_round.ROW, "share", _speed_round.TARGET, "needs a GPU")
+    elif timeout_s <= 0:
+        yield Row.unmeasured(_speed_round.ROW, "share", _speed_round.TARGET, "the benchmark's time was up")
+    else:
+        yield from _speed_round.rows(workload, _ROUND_NOTES, timeout_s)
+
+
 def _measure_overhead() -> Row:
     from tests.bench._step_overhead import measure_overhead_s
 
@@ -354,9 +369,12 @@ def main() -> int:
     parser.add_argument("--who", **names_among(*_TRAINERS, *_OTHER_PARTS))
     parser.add_argument("--folder", type=Path, help="keeps the random models, 19 GB, for further runs")
     parser.add_argument("--patients", type=int, default=_PATIENTS, help="of a private step")
-    parser.add_argument("--timeout-s", type=float, default=Plan.timeout_s, help="for all trainers together")
+    parser.add_argument(
+        "--timeout-s", type=float, default=Plan.timeout_s, help="for all trainers and the round"
+    )
     plan, is_met = Plan(**vars(parser.parse_args())), True
     for row in run(plan):
+        # Of a selection, show only what it measured or failed to.
         if row.value is not None or row.target is None or not (plan.who and row.met):
             sys.stdout.write(f"{row}\n")
             sys.stdout.flush()
