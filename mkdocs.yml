@@ -84,6 +84,7 @@ nav:
           - how-to/validators.md
   - Explanation:
       - explanation/architecture.md
+      - explanation/training-step.md
       - explanation/votes.md
       - explanation/privacy.md
       - security.md

@@ -31,8 +31,6 @@ _SHORT_ROUND_STEPS, _SHORT_ROUND_TOLERANCE_NATS = 30, 0.056
 _LORA_METHODS = ("lora", "rslora", "dora")
 _MIN_INNER_STEPS = 10
 _MAX_VOTE_EXAMPLES = 256
-_SHARED_PASS_TOKENS = 1024
-"""Private patients share a pass only where records are so short that it saves time."""
 _SAMPLE_RATE, _MAX_BATCH_SIZE = 0.4, 4096
 """Noise matters less in large batches. Even larger ones cost more time, and barely improve the result."""
 _LANGUAGE_SAMPLE_RATE = 0.2
@@ -152,7 +150,6 @@ def _recommend_for_language_model(given: DraftSettings, records: int) -> DraftSe
     examples = _get_number(given, "training.epochs", 1) * records
     steps = math.ceil(examples / _get_number(given, "training.batch_size", batch_size))
     is_lora = get_setting(given, "adapter.method") in _LORA_METHODS
-    shared_rows = _SHARED_PASS_TOKENS // _get_number(given, "data.max_tokens", 1)
     return {
         "base_model": {"precision": "float32"},
         "adapter": {"target_modules": "all_linear", "layers_to_transform": "all"} if is_lora else {},
@@ -172,8 +169,6 @@ def _recommend_for_language_model(given: DraftSettings, records: int) -> DraftSe
             "min_inner_steps": _MIN_INNER_STEPS,
             "gradient_averaging": False,
             "batch_size": batch_size,
-            # Otherwise micro-batches are left to each site.
-            "micro_batch_size": _clip(shared_rows, 1, 4) if given.get("privacy") else None,
             "gradient_checkpointing": False,
             "max_grad_norm": LANGUAGE_GRAD_NORM,
         },

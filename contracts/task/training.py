@@ -112,7 +112,8 @@ class Training(SpecModel):
         learning_rate: The peak learning rate.
         weight_decay: AdamW's weight decay.
         max_grad_norm: The norm to which gradients are clipped; with differential privacy, each patient's.
-        gradient_checkpointing: Recompute activations to save memory.
+        gradient_checkpointing: Recompute activations to save memory, on a CPU or with FSDP. Otherwise a site
+            does so only when it must.
         seed: Seeds the initial adapter and the order of batches.
     """
 

@@ -19,10 +19,9 @@ from tests.bench._tasks import Task, make_scratch_folder
 from tier_local.learning.kinds.language.activation_cache import ActivationCache
 from tier_local.learning.kinds.language.encoding import Batch, Example
 from tier_local.learning.models.blocks import get_blocks
-from tier_local.learning.models.language_model import patch_forward
 
 _STORE = Path("var/bench/activations.sqlite")
-_compute_hidden_states = ActivationCache.hidden_states
+_look_up = ActivationCache.look_up
 
 
 @contextmanager
@@ -31,7 +30,7 @@ def skip_redundant_work(task: Task) -> Iterator[None]:
     file = make_scratch_folder() / _STORE.name if TINY else _STORE
     with (
         keep_activations(file, task.spec.base_model.digest),
-        patch.object(ActivationCache, "hidden_states", _compute_read_states),
+        _skip_unread_positions(),
     ):
         yield
 
@@ -43,7 +42,7 @@ def keep_activations(file: Path, model: str) -> Iterator[None]:
     states: dict[bytes, Tensor] = {}
 
     def lookup(cache: Any, rows: Sequence[Example]) -> list[Tensor]:
-        prefix = f"{model} {len(cache._blocks)} ".encode()
+        prefix = f"{model} {cache._blocks} ".encode()
         keys = {row: prefix + row.input_ids.tobytes() for row in rows}
         for row in (row for row in rows if keys[row] not in states):
             for (value,) in database.execute("SELECT value FROM states WHERE key = ?", [keys[row]]):
@@ -63,17 +62,24 @@ def keep_activations(file: Path, model: str) -> Iterator[None]:
             yield
 
 
-def _compute_read_states(cache: Any, rows: Sequence[Example], *options: Any) -> Tensor:
-    batch, mlp = Batch.collate(rows), get_blocks(cache._model._model)[-1].get_submodule("mlp")
-    is_read_BT = np.roll(batch.loss_mask, -1, axis=1)
-    is_read_BT[np.arange(len(rows)), batch.last_positions] = True
-    packed = cache._model.pack(torch.from_numpy(batch.input_ids))
-    index_BT = torch.arange(is_read_BT.size).view(is_read_BT.shape) if packed is None else packed.source_index
-    read_N, run_mlp = index_BT[torch.from_numpy(is_read_BT)].unique(), mlp.forward
+@contextmanager
+def _skip_unread_positions() -> Iterator[None]:
+    """After each lookup, let the last MLP's next call compute only the positions that a loss reads."""
 
-    def forward(hidden_BTH: Tensor) -> Tensor:
-        flat = hidden_BTH.flatten(0, 1)
-        return torch.zeros_like(flat).index_copy(0, read_N, run_mlp(flat[read_N])).view_as(hidden_BTH)
+    def look_up(cache: Any, rows: Sequence[Example], packed: Any, *options: Any, **named: Any) -> Any:
+        lower, batch = _look_up(cache, rows, packed, *options, **named), Batch.collate(rows)
+        mlp = get_blocks(cache._model._model)[-1].get_submodule("mlp")
+        is_read_BT = np.roll(batch.loss_mask, -1, axis=1)
+        is_read_BT[np.arange(len(rows)), batch.last_positions] = True
+        read_N = packed.source_index[torch.from_numpy(is_read_BT)].unique()
 
-    with patch_forward([mlp], forward):
-        return _compute_hidden_states(cache, rows, *options)
+        def forward(hidden_BTH: Tensor) -> Tensor:
+            del mlp.forward
+            flat = hidden_BTH.flatten(0, 1)
+            return torch.zeros_like(flat).index_copy(0, read_N, mlp.forward(flat[read_N])).view_as(hidden_BTH)
+
+        mlp.forward = forward
+        return lower
+
+    with patch.object(ActivationCache, "look_up", look_up):
+        yield

@@ -3,13 +3,11 @@
 import copy
 import json
 import tempfile
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from functools import cache, lru_cache
 from pathlib import Path
 from typing import Any, Self
-
-import torch
 
 import collegium
 from collegium.task_folder import BuiltTask
@@ -160,8 +158,8 @@ class _SharedKind(CausalLm):
 
 
 class _SharedModel(CausalLmModel):
-    def _create_cache(self, frozen_blocks: Sequence[torch.nn.Module]) -> ActivationCache:
-        return ActivationCache(self._model, frozen_blocks, self.device, _CACHE_BYTES)
+    def _create_cache(self, frozen_blocks: int) -> ActivationCache:
+        return ActivationCache(self._model, frozen_blocks, _CACHE_BYTES)
 
 
 _load_tokenizer = cache(load_tokenizer)

@@ -15,10 +15,11 @@ from typer.testing import CliRunner
 
 from collegium.cli.main import app
 from deploy.demo import random_llama
-from tier_local.learning.models.language_model import LanguageModel, load_model
+from tier_local.learning.models.direct_decoder import DirectLanguageModel
+from tier_local.learning.models.language_model import load_model
 
 GPU = torch.device("cuda:0")
-CHECKS = ["device", "float32", "bfloat16", "float16", "nf4", "DP-SGD"]
+CHECKS = ["device", "float32", "bfloat16", "float16", "nf4", "DP-SGD", "speed", "private speed"]
 
 
 @pytest.fixture(scope="module")
@@ -55,12 +56,12 @@ def crash(hidden: torch.Tensor) -> torch.Tensor:
 def test_a_planted_fault_fails_its_precision_and_the_command(
     model: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: Callable[[Any], Any]
 ) -> None:
-    sound = LanguageModel.hidden_states
+    sound = DirectLanguageModel.decode
 
-    def run_faulty(*arguments: Any) -> torch.Tensor:
-        return fault(hidden) if (hidden := sound(*arguments)).is_cuda else hidden
+    def run_faulty(*arguments: Any, **options: Any) -> torch.Tensor:
+        return fault(hidden) if (hidden := sound(*arguments, **options)).is_cuda else hidden
 
-    monkeypatch.setattr(LanguageModel, "hidden_states", run_faulty)
+    monkeypatch.setattr(DirectLanguageModel, "decode", run_faulty)
     # The fault exists only in this process, and the device and one precision are enough.
     monkeypatch.setattr("tier_local.hospital.doctor.run_in_sandbox", lambda _, start, *__: islice(start(), 2))
     monkeypatch.setattr("tier_local.runners.site_pool.count_cores", lambda: 1)

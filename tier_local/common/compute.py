@@ -27,12 +27,14 @@ class ComputeOptions:
         threads: Number of CPU threads for PyTorch. Default: as many as it uses now.
         attn_implementation: How to compute attention. Default: Transformers' choice.
         micro_batch_tokens: Upper limit on the tokens of one pass. Default: only memory limits them.
+        uses_fast_paths: False keeps a language model on Transformers' own forward pass, for a comparison.
     """
 
     device: "torch.device" = field(default_factory=partial(select_device, "auto"))
     threads: int = field(default_factory=_get_current_threads)
     attn_implementation: AttnImplementation | None = None
     micro_batch_tokens: int | None = None
+    uses_fast_paths: bool = True
 
     def dump_without_device(self) -> dict[str, Any]:
         """Return the other options as JSON values, for a process that selects its own device."""

@@ -144,6 +144,17 @@ def measure_peak_bytes(device: "torch.device") -> int:
     return int(Path("/proc/self/status").read_text().partition("VmHWM:")[2].split()[0]) << 10
 
 
+def measure_free_gpu_bytes(device: "torch.device") -> int:
+    """Return how much more this process can allocate on a GPU, within its share of the memory."""
+    import torch
+
+    free_bytes, total_bytes = torch.cuda.mem_get_info(device)
+    share_bytes = int(torch.cuda.get_per_process_memory_fraction(device) * total_bytes)
+    return min(free_bytes + torch.cuda.memory_reserved(device), share_bytes) - torch.cuda.memory_allocated(
+        device
+    )
+
+
 def describe_device(device: "torch.device") -> str:
     """Return `cpu`, or a GPU's index, model and memory, such as `cuda:0 (NVIDIA L4, 22 GiB)`."""
     import torch

@@ -44,8 +44,8 @@ def gpu_check(
 ) -> CommandResult:
     """Train and vote on a GPU in a site's sandbox, in each precision and with DP-SGD.
 
-    Compares the losses with the CPU's and the peak memory with the estimate. The report names no
-    host, user or path, so you can share it.
+    Compares the losses with the CPU's, the peak memory with the estimate, and the speed of the fast
+    paths with the plain one's. The report names no host, user or path, so you can share it.
     """
     if not re.fullmatch("cuda(:[1-9]?[0-9])?", device):
         raise InvalidInputError(f"--device must be cuda or cuda:N, not {device!r}")

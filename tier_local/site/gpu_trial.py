@@ -15,6 +15,7 @@ from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.base_model import Precision
 from contracts.task.privacy import DifferentialPrivacy
+from contracts.task.training import StepRange
 from tier_local.common.compute import ComputeOptions
 from tier_local.common.devices import describe_device, has_bfloat16, select_device
 from tier_local.common.errors import InnerRoundError, summarize_error
@@ -22,15 +23,20 @@ from tier_local.learning.data.records import Message, Record
 from tier_local.learning.kinds import load_kind
 from tier_local.learning.kinds.base import AnyKind
 from tier_local.learning.models import model_cache as models
+from tier_local.learning.models.auto_class import load_config
+from tier_local.learning.models.float16 import overflows_in_float16
 from tier_local.learning.models.model_size import get_context_length, recommend_learning_rate
 from tier_local.learning.tasks.task import Task
 from tier_local.learning.training.learner import Learner
+from tier_local.learning.training.token_budget import DEFAULT_MICRO_BATCH_TOKENS
 
 _CPU = torch.device("cpu")
 _NOTE = (
     "Patient {0} has had a cough for {1} days, and no fever. The lungs are clear. We advise rest and fluids. "
 )
-_STEPS, _BATCH_SIZE = 4, 4
+_STEPS, _BATCH_SIZE, _TIMED_BATCH_SIZE = 4, 4, 32
+_LONG_TASK_STEPS = 10**9
+"""Only `_STEPS` of them run, but a site compiles for such a task."""
 _COMPARED_TOKENS, _TIMED_TOKENS = 64, 512
 """The CPU would take too long over the length that keeps a GPU busy."""
 _LOSS_TOLERANCE, _GAIN_TOLERANCE = 0.03, 0.2
@@ -64,7 +70,7 @@ def build_task(model: str, model_cache: Path, folder: Path) -> BuiltTask:
 
 
 def run_trials(task: BuiltTask, model_cache: Path, device_name: str, threads: int) -> Iterator[Check]:
-    """Yield a check of the device, one for each precision, and one for DP-SGD."""
+    """Yield a check of the device, one for each precision, one for DP-SGD, and two of the speed."""
     try:
         gpu = select_device(device_name)
     except InnerRoundError as error:
@@ -76,8 +82,10 @@ def run_trials(task: BuiltTask, model_cache: Path, device_name: str, threads: in
     )
 
     spec = task.spec
+    model_folder = models.find(spec.base_model, model_cache)
+    assert model_folder is not None
     trials = _Trials(
-        models.find(spec.base_model, model_cache),
+        model_folder,
         spec.manifest.decode(task.adapter_file.read_bytes()),
         threads,
     )
@@ -85,6 +93,8 @@ def run_trials(task: BuiltTask, model_cache: Path, device_name: str, threads: in
     for name, variant in (specs | {"DP-SGD": spec.model_copy(update={"privacy": _PRIVACY})}).items():
         if name == "bfloat16" and not has_bfloat16(gpu):
             yield note(name, "not checked, because this GPU lacks it; use float16")
+        elif name == "float16" and overflows_in_float16(load_config(model_folder)):
+            yield note(name, "not checked, because this model overflows in it")
         else:
             try:
                 results = [*trials.compare(variant, gpu), *trials.measure(variant, gpu)]
@@ -92,6 +102,14 @@ def run_trials(task: BuiltTask, model_cache: Path, device_name: str, threads: in
                 results = [(False, f"{type(error).__name__}: {summarize_error(error)}")]
             detail = "; ".join(text if is_ok else f"WRONG: {text}" for is_ok, text in results)
             yield (ok if all(is_ok for is_ok, _ in results) else failed)(name, detail)
+    for name, privacy in (("speed", None), ("private speed", _PRIVACY)):
+        variant = specs["bfloat16" if has_bfloat16(gpu) else "float16"].model_copy(
+            update={"privacy": privacy}
+        )
+        try:
+            yield trials.compare_speed(name, variant, gpu)
+        except Exception as error:  # As above.
+            yield failed(name, f"{type(error).__name__}: {summarize_error(error)}")
 
 
 @dataclass(frozen=True)
@@ -126,18 +144,26 @@ class _Trials:
         """Train on records of full length, for the peak of memory and the speed."""
         gc.collect()
         before_bytes = torch.cuda.memory_allocated(gpu)
-        run = self._start(spec, gpu)
+        run = self._start(spec, gpu, micro_batch_tokens=DEFAULT_MICRO_BATCH_TOKENS)
         torch.cuda.reset_peak_memory_stats(gpu)
-        # The first pass loads kernels.
-        run.train(self._initial)
-        start_s = time.perf_counter()
-        run.train(self._initial)
-        tokens_per_s = _STEPS * sum(each.length for each in run.examples) / (time.perf_counter() - start_s)
+        tokens_per_s = run.measure_tokens_per_s(self._initial)
         peak_bytes, cost = run.learner.measure_peak_bytes() - before_bytes, run.kind.estimate_cost(spec)
         estimate_bytes = cost["weight_bytes"] + cost["step_memory_bytes"]
         fits = peak_bytes <= (1 + _PEAK_TOLERANCE) * estimate_bytes + _WORKSPACE_BYTES
         yield fits, f"peak {peak_bytes / 1e6:,.0f} MB (estimate {estimate_bytes / 1e6:,.0f})"
         yield True, f"{tokens_per_s:,.0f} tokens per second"
+
+    def compare_speed(self, name: str, spec: TaskSpec, gpu: torch.device) -> Check:
+        """Time the paths that a long task gets, and the plain path, on records of mixed lengths."""
+        spec, speeds = _change(spec, "training", steps=_LONG_TASK_STEPS, batch_size=_TIMED_BATCH_SIZE), []
+        for uses_fast_paths in (False, True):
+            gc.collect()
+            run = self._start(spec, gpu, is_mixed=True, uses_fast_paths=uses_fast_paths)
+            speeds.append(run.measure_tokens_per_s(self._initial))
+            step = run.learner.describe_step() or ""
+            del run
+        detail = f"{speeds[1]:,.0f} tokens per second, and {speeds[0]:,.0f} on the plain path; {step}"
+        return (note if "not used" in step else ok)(name, detail)
 
     def _train_on_cpu(self, spec: TaskSpec) -> _Reference:
         # Most CPUs are very slow in 16 bits. Only quantization changes the model by more than rounding.
@@ -148,11 +174,16 @@ class _Trials:
             self._references[key] = _Reference(adapter, losses["initial"], losses["initial"] - losses["cpu"])
         return self._references[key]
 
-    def _start(self, spec: TaskSpec, device: torch.device) -> "_Run":
+    def _start(
+        self, spec: TaskSpec, device: torch.device, *, is_mixed: bool = False, **options: Any
+    ) -> "_Run":
         kind = load_kind(spec.data, self._model_folder)
-        notes = (_NOTE.format(at, at + 2) * _TIMED_TOKENS for at in range(_BATCH_SIZE))
+        notes = (
+            _NOTE.format(at, at + 2) * (1 + at % 16 if is_mixed else _TIMED_TOKENS)
+            for at in range(spec.training.batch_size)
+        )
         examples = kind.encode([Record((Message(role="user", content=each),), 0) for each in notes]).examples
-        return _Run(kind, Learner(kind, spec, ComputeOptions(device, self._threads)), examples)
+        return _Run(kind, Learner(kind, spec, ComputeOptions(device, self._threads, **options)), examples)
 
 
 @dataclass(frozen=True)
@@ -165,7 +196,17 @@ class _Run:
 
     def train(self, parent: Tensors) -> Tensors:
         patients = [[index] for index in range(len(self.examples))]
-        return self.learner.train(parent, self.examples, "1", 1, lambda *_: None, patients=patients).tensors
+        steps = StepRange(0, _STEPS, _STEPS)
+        return self.learner.train(
+            parent, self.examples, "1", 1, lambda *_: None, steps, patients=patients
+        ).tensors
+
+    def measure_tokens_per_s(self, parent: Tensors) -> float:
+        # The first passes load or compile kernels.
+        self.train(parent)
+        start_s = time.perf_counter()
+        self.train(parent)
+        return _STEPS * sum(int(each.length) for each in self.examples) / (time.perf_counter() - start_s)
 
     def vote(self, adapters: Mapping[str, Tensors]) -> dict[str, float]:
         # Without the clipping of a vote's sums, which would hide a difference.

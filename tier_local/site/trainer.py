@@ -188,6 +188,9 @@ class Trainer:
             f"trained by {training.trainer} on {place}, "
             f"base model in {self._spec.base_model.precision}: {description}"
         )
+        learner = self._model.learner if self._request.inner_round.number == 1 else None
+        if learner is not None and (step := learner.describe_step()):
+            self._site.log_locally(f"the training step: {step}")
         return Update(adapter, self._permit.mechanism.filter_metrics(metrics))
 
 

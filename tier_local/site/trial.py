@@ -62,6 +62,8 @@ def run_trial(training: TrialJob, vote: TrialJob, cache: SiteCache) -> TrialResu
         summary += f", without the process of the trainer {spec.training.trainer}"
     if model.learner.get_budget().was_reduced:
         summary += "; memory ran out at first, so the site will use smaller micro-batches"
+    if is_builtin and (step := model.learner.describe_step()):
+        summary += f"; {step}"
     return TrialResult(model.workers.description if model.workers else describe_device(model.device), summary)
 
 

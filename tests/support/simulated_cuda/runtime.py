@@ -10,10 +10,12 @@ import socket
 import sys
 import threading
 import uuid
+import warnings
 from collections.abc import Callable
 from ctypes import c_char_p, c_double, c_int64
 from functools import partial
 from importlib.machinery import ModuleSpec, PathFinder
+from itertools import pairwise
 from pathlib import Path
 from types import ModuleType, SimpleNamespace
 from typing import Any
@@ -108,6 +110,7 @@ def _patch_torch(torch: Any) -> None:
     _patch_devices(torch)
     _patch_memory(torch)
     _patch_attention(torch)
+    _add_variable_length_attention(torch)
     _add_mixed_products(torch)
     torch.version.cuda = "13.0"
 
@@ -201,6 +204,44 @@ def _patch_attention(torch: Any) -> None:
         )[0]
 
     torch.nn.functional.scaled_dot_product_attention = attend
+
+
+def _add_variable_length_attention(torch: Any) -> None:
+    """Register CUDA's two kernels for sequences without padding, as one fused call for each sequence."""
+
+    def attend(query, key, value, offsets, max_length, scale, window):
+        assert offsets.is_cuda
+        assert offsets.dtype == torch.int32
+        # A kernel reads them without making the host wait.
+        bounds = list((ctypes.c_int32 * len(offsets)).from_address(offsets.data_ptr()))
+        lengths = [stop - start for start, stop in pairwise(bounds)]
+        assert max(lengths) <= max_length
+        outputs = []
+        for parts in zip(*(each.split(lengths) for each in (query, key, value)), strict=True):
+            if length := len(parts[0]):
+                inputs = [each.transpose(0, 1)[None] for each in parts]
+                is_windowed = window is not None and window < length
+                mask = query.new_full((length, length), -torch.inf).tril(-window) if is_windowed else None
+                fused = torch.ops.aten._scaled_dot_product_flash_attention_for_cpu
+                outputs.append(fused(*inputs, 0.0, True, attn_mask=mask, scale=scale)[0][0].transpose(0, 1))
+        return torch.cat(outputs)
+
+    def flash(query, key, value, offsets, _keys, max_length, *_, scale=None, window_size_left=None, **__):
+        assert query.dtype != torch.float32
+        window = None if window_size_left is None else window_size_left + 1
+        return attend(query, key, value, offsets, max_length, scale, window), *[torch.empty(0)] * 4
+
+    def efficient(
+        query, key, value, _bias, offsets, _keys, max_length, *_, scale=None, window_size=None, **__
+    ):
+        assert query.shape == key.shape
+        output = attend(query[0], key[0], value[0], offsets, max_length, scale, window_size)
+        return output[None], *[torch.empty(0)] * 3, max_length, max_length
+
+    with warnings.catch_warnings(action="ignore"):
+        for key in ("AutogradCUDA", "CUDA"):
+            torch.library.impl("aten::_flash_attention_forward", key, flash)
+            torch.library.impl("aten::_efficient_attention_forward", key, efficient)
 
 
 def _add_mixed_products(torch: Any) -> None:

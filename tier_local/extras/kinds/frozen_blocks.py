@@ -13,7 +13,7 @@ from torch import Tensor, nn
 from torch.nn.utils.rnn import pad_sequence
 
 from tier_local.learning.models.blocks import get_blocks
-from tier_local.learning.models.language_model import patch_forward
+from tier_local.learning.models.decoder import patch_forward
 
 _MODEL_TYPES = ("bert", "distilbert", "roberta")
 """Architectures whose blocks pass nothing but the hidden states to each other."""

@@ -1,18 +1,9 @@
-"""Loading and saving of causal language models, and a forward pass that is split before the LM head.
-
-`hidden_states` runs the decoder and `logits` runs the head. In between, callers select the few positions they
-need: with 50,000 to 260,000 vocabulary entries, logits for a whole batch would take more memory than the
-model.
-
-Shapes: B batch size, T sequence length, H hidden size, N selected positions, V vocabulary size, S labels.
-"""
+"""Loading and saving of causal language models."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
-from functools import partial
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -21,9 +12,8 @@ from safetensors import safe_open
 
 from contracts.task.base_model import Precision
 from contracts.task.compatibility import Feature, find_conflict
-from tier_local.common.devices import AttnImplementation, has_bfloat16, require_attention, upload
+from tier_local.common.devices import AttnImplementation, has_bfloat16, require_attention
 from tier_local.common.errors import InvalidInputError, JobFailedError
-from tier_local.learning.models import packing
 from tier_local.learning.models.auto_class import is_quantized, load_config, resolve_auto_class
 from tier_local.learning.models.float16 import require_no_overflow
 from tier_local.learning.models.float32_copy import find_float32_copy
@@ -31,12 +21,8 @@ from tier_local.learning.models.mapped_weights import exempt_from_memory_limit
 from tier_local.learning.models.model_files import CONFIG_FILE, copy_companion_files, list_model_files
 
 if TYPE_CHECKING:
-    from torch import Tensor, nn
+    from torch import Tensor
     from transformers import PretrainedConfig, PreTrainedModel
-
-ARCHITECTURE_ERRORS = (RuntimeError, ValueError, TypeError, AttributeError, LookupError)
-"""What a model may raise when it is called in a way that its architecture does not support."""
-ImageEmbedder = Callable[[torch.Tensor, Sequence[str]], Mapping[str, Any]]
 
 
 def load_model(
@@ -296,181 +282,3 @@ def _configure_4bit_layer(layer: Any) -> None:
     if layer.weight.device.type == "cpu":
         # Without bfloat16 instructions, the backward pass of an 8B model would take a minute per token.
         layer.compute_dtype = torch.float32
-
-
-def get_decoder(model: PreTrainedModel) -> nn.Module:
-    """Return the part of a language model below its LM head. Raises `InvalidInputError` if it has none."""
-    decoder: nn.Module = model.get_decoder()
-    if model.get_output_embeddings() in decoder.children():
-        # Llama 4's `get_decoder` looks up the wrong attribute, and returns the module that has the head.
-        decoder = getattr(decoder, "model", model)
-    if decoder is model:
-        raise InvalidInputError(
-            f"cannot separate the decoder of this {type(model).__name__} from its LM head"
-        )
-    return decoder
-
-
-class LanguageModel:
-    """A causal language model whose decoder and LM head run separately.
-
-    On a GPU, a model in 16 bits runs under autocast, so that a float32 adapter is computed in 16 bits too.
-
-    Args:
-        model: The Transformers model.
-        module: The module to call with input ids, such as a PEFT wrapper. Defaults to `model`.
-        embed_images: Returns the model's further inputs for token ids and their images.
-    """
-
-    def __init__(
-        self,
-        model: PreTrainedModel,
-        module: nn.Module | None = None,
-        embed_images: ImageEmbedder | None = None,
-    ) -> None:
-        self._model, self.embed_images = model, embed_images
-        self._module = model if module is None else module
-        self._decoder = get_decoder(model)
-        self._output_type: type[Any] | None = None
-        self._max_packed_tokens, self._is_packing = 0, True
-        self._hidden_size: int = model.config.get_text_config().hidden_size
-        self._vocab_size = len(model.get_input_embeddings().weight)
-        self._device: torch.device = model.device
-        self._dtype: torch.dtype = model.dtype
-        self.uses_autocast = self._device.type == "cuda" and self._dtype != torch.float32
-
-    @property
-    def hidden_state_bytes(self) -> int:
-        """Size of one token's hidden state."""
-        return self._hidden_size * int(self._model.dtype.itemsize)
-
-    def enable_packing(self) -> None:
-        """Make later forward passes compute a prefix that rows of a batch share only once, to save time.
-
-        Does nothing if a trial shows that the model does not support the attention mask that this needs.
-        """
-        # FlashAttention reads any mask as padding. A trial could index out of bounds, a fatal CUDA error.
-        if self._model.config._attn_implementation == "flash_attention_2":
-            return
-        # Different images have the same token ids, and their tokens need masks and positions of their own.
-        if self.embed_images:
-            return
-        if packing.supports_packing(self._run_decoder, self._model.device, self._model.dtype):
-            self._max_packed_tokens = packing.max_pack_length(self._model.config.get_text_config())
-
-    @contextmanager
-    def set_packing(self, is_enabled: bool) -> Iterator[None]:
-        """Suspend or resume packing for the duration of the context. It still needs `enable_packing`."""
-        previous, self._is_packing = self._is_packing, is_enabled
-        try:
-            yield
-        finally:
-            self._is_packing = previous
-
-    def pack(self, input_ids_BT: Tensor) -> packing.PackedBatch | None:
-        """Return the packed form in which the decoder sees a batch, or None if it sees the padded rows."""
-        if not self._is_packing:
-            return None
-        return packing.PackedBatch.build(input_ids_BT, self._hidden_size, self._max_packed_tokens)
-
-    def hidden_states(self, input_ids_BT: Tensor, images: Sequence[str] = ()) -> Tensor:
-        """Run the decoder.
-
-        Args:
-            input_ids_BT: Right-padded token ids, int64; negative values are padding. Keep them on the
-                CPU, where they are checked and packed, so that the host need not wait for a GPU.
-            images: The images for which the rows have tokens, in order.
-
-        Returns:
-            The last hidden states, `(B, T, H)`. Values at padded positions are arbitrary.
-        """
-        if int(input_ids_BT.max()) >= self._vocab_size:
-            # On a GPU the lookup would be a fatal CUDA error, which no caller could confine to this record.
-            raise InvalidInputError(
-                "the tokenizer produced a token for which the base model has no embedding"
-            )
-        packed = self.pack(input_ids_BT)
-        if packed is None:
-            inputs = self.embed_images(input_ids_BT, images) if self.embed_images and images else {}
-            return self._run_decoder(input_ids=upload(input_ids_BT.clamp(min=0), self._device), **inputs)
-        packed = packed.to(self._device)
-        return packed.unpack(self._run_decoder(**packed.inputs(self._dtype)))
-
-    def _autocast(self) -> AbstractContextManager[object]:
-        # Each weight is used once in a pass, so caching its cast would only take memory.
-        return (
-            torch.autocast("cuda", self._dtype, cache_enabled=False) if self.uses_autocast else nullcontext()
-        )
-
-    def _run_decoder(self, **inputs: Tensor) -> Tensor:
-        with self._autocast():
-            output = run_until(self._decoder, lambda: self._module(**inputs, use_cache=False))
-        self._output_type = type(output)
-        hidden_BTH: Tensor = output.last_hidden_state
-        # Drop the virtual tokens that prompt tuning prepends.
-        return hidden_BTH[:, -inputs["input_ids"].shape[1] :]
-
-    def logits(self, hidden_NH: Tensor, token_ids_S: Tensor | None = None) -> Tensor:
-        """Run the LM head on `(N, H)` hidden states and return `(N, V)` logits.
-
-        Includes the model's own logit scaling and soft-capping. Call `hidden_states` at least once before.
-
-        Args:
-            hidden_NH: The decoder's output at the selected positions.
-            token_ids_S: The only tokens whose logits are needed; the others' are arbitrary. Default: all.
-        """
-        assert self._output_type is not None, "call hidden_states first"
-        output = self._output_type(last_hidden_state=hidden_NH.unsqueeze(0))
-        head = self._model.get_output_embeddings()
-        with self._autocast(), ExitStack() as patches:
-            patches.enter_context(patch_forward([self._decoder], lambda *_args, **_options: output))
-            # A subclass, such as a quantized layer, may store its weights differently.
-            if token_ids_S is not None and type(head) is torch.nn.Linear:
-                needed_S = upload(torch.unique(token_ids_S), hidden_NH.device)
-                patches.enter_context(patch_forward([head], partial(_project_onto, head, needed_S)))
-            # The model requires input ids, but the stubbed decoder ignores them.
-            token = torch.zeros((1, 1), dtype=torch.long, device=hidden_NH.device)
-            logits_NV: Tensor = self._model(input_ids=token, use_cache=False).logits[0]
-        return logits_NV
-
-
-@contextmanager
-def patch_forward(modules: Sequence[nn.Module], forward: Callable[..., object]) -> Iterator[None]:
-    """Replace the `forward` method of some modules for the duration of the context."""
-    # The instance attribute shadows the class's method until it is deleted.
-    for module in modules:
-        module.forward = forward
-    try:
-        yield
-    finally:
-        for module in modules:
-            del module.forward
-
-
-def _project_onto(head: nn.Linear, token_ids_S: Tensor, hidden: Tensor) -> Tensor:
-    """Compute the LM head's output for some tokens, and leave the rest zero."""
-    bias_S = None if head.bias is None else head.bias[token_ids_S]
-    logits = torch.nn.functional.linear(hidden, head.weight[token_ids_S], bias_S)
-    return logits.new_zeros(*hidden.shape[:-1], head.out_features).index_copy(-1, token_ids_S, logits)
-
-
-def run_until(module: nn.Module, forward: Callable[[], object]) -> Any:
-    """Start a forward pass, leave it once `module` has run, and return that module's output."""
-    try:
-        with module.register_forward_hook(_stop):
-            forward()
-    except _ModuleFinished as end:
-        finished, output = end.args
-        if finished is not module:
-            # An enclosing call is waiting for that one.
-            raise
-        return output
-    raise RuntimeError(f"the forward pass did not call {type(module).__name__}")
-
-
-class _ModuleFinished(Exception):  # noqa: N818 (control flow, not an error)
-    """Leaves a forward pass with a module and its output."""
-
-
-def _stop(module: nn.Module, _args: tuple[Any, ...], output: object) -> None:
-    raise _ModuleFinished(module, output)

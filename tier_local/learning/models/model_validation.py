@@ -17,7 +17,8 @@ from transformers import PreTrainedModel, PreTrainedTokenizerFast
 
 from tier_local.common.errors import InnerRoundError, InvalidInputError, summarize_error
 from tier_local.learning.models.blocks import get_blocks
-from tier_local.learning.models.language_model import ARCHITECTURE_ERRORS, LanguageModel, load_model_as_stored
+from tier_local.learning.models.decoder import ARCHITECTURE_ERRORS, LanguageModel
+from tier_local.learning.models.language_model import load_model_as_stored
 from tier_local.learning.models.tokenizer import get_control_tokens, load_tokenizer
 
 _LOAD_ERRORS = (*ARCHITECTURE_ERRORS, ImportError, OSError, SafetensorError)

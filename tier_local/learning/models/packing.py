@@ -1,4 +1,4 @@
-"""Prefix-sharing sequence packing: tokens that rows have in common are computed once.
+"""The forms in which a decoder sees a batch: padded rows, one sequence without padding, or prefix trees.
 
 With a chat template, half the tokens of short examples are the same in all of them, and the rows that score
 the labels of one prompt differ only at the end. Such rows are packed into one sequence as a prefix tree. Each
@@ -12,8 +12,8 @@ padding.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -37,20 +37,51 @@ _CONTEXT_LIMIT_KEY = re.compile(r"(window|window_size|chunk_size|positions|posit
 
 @dataclass(frozen=True, eq=False)
 class PackedBatch:
-    """A batch whose rows are packed into prefix trees.
+    """A batch whose rows are arranged in packs.
 
     Attributes:
         tokens: Token ids, int64 `(G, N)`.
         position_ids: Each token's position in its original row, int64 `(G, N)`.
-        attends: Whether a query token may attend to a key token, bool `(G, N, N)`.
+        attends: In prefix trees, whether a query token may attend to a key token, bool `(G, N, N)`.
         source_index: For each position of the original batch, its index in the flattened packs, int64 `(B,
-            T)`. Arbitrary at padding.
+            T)`. Arbitrary at padding. It stays on the CPU.
+        lengths: The sequences into which each pack is divided. Attention never crosses from one to the next.
+        is_fixed: Whether all such batches have the same shape.
     """
 
     tokens: Tensor
     position_ids: Tensor
-    attends: Tensor
+    attends: Tensor | None
     source_index: Tensor
+    lengths: tuple[int, ...]
+    is_fixed: bool = False
+
+    @classmethod
+    def from_rows(cls, input_ids_BT: Tensor) -> PackedBatch:
+        """Leave the rows as they are. Attention is causal, so padding on the right affects no token."""
+        index_BT = torch.arange(input_ids_BT.numel()).view(input_ids_BT.shape)
+        return cls(input_ids_BT, index_BT[:1].expand_as(index_BT), None, index_BT, (index_BT.shape[1],))
+
+    @classmethod
+    def concatenate(cls, input_ids_BT: Tensor, lengths: Sequence[int] | None = None) -> PackedBatch:
+        """Put the rows into one pack, each as a sequence of its own.
+
+        Args:
+            input_ids_BT: Right-padded token ids, int64.
+            lengths: For a fixed shape: the space for each row, and then that of any further sequences, which
+                hold only padding. Default: the rows' own lengths.
+        """
+        rows_BT = input_ids_BT.numpy()
+        is_token_BT = rows_BT >= 0
+        sizes = is_token_BT.sum(axis=1) if lengths is None else np.array(lengths)
+        starts = sizes.cumsum() - sizes
+        index_BT = (starts[: len(rows_BT), None] + np.arange(rows_BT.shape[1])) * is_token_BT
+        tokens_N = np.zeros(sizes.sum(), dtype=np.int64)
+        tokens_N[index_BT[is_token_BT]] = rows_BT[is_token_BT]
+        positions_N = np.arange(len(tokens_N)) - starts.repeat(sizes)
+        tokens_1N, positions_1N = (torch.from_numpy(each[None]) for each in (tokens_N, positions_N))
+        index = torch.from_numpy(index_BT)
+        return cls(tokens_1N, positions_1N, None, index, tuple(sizes.tolist()), is_fixed=lengths is not None)
 
     @classmethod
     def build(cls, input_ids_BT: Tensor, hidden_size: int, max_tokens: int) -> PackedBatch | None:
@@ -66,7 +97,7 @@ class PackedBatch:
         Returns:
             The packed batch, or None if packing saves nothing.
         """
-        rows_BT: NDArray[np.int64] = input_ids_BT.cpu().numpy()
+        rows_BT: NDArray[np.int64] = input_ids_BT.numpy()
         count = len(rows_BT)
         # In lexicographic order, each row shares its longest prefix with a neighbour.
         order_B = np.lexsort(rows_BT.T[::-1])
@@ -92,8 +123,9 @@ class PackedBatch:
         if rows == 1:
             return None
         *trees, sorted_index_BT = cls._as_trees(rows_BT, shared_B, rows, pack_tokens(rows))
-        parts = (*trees, sorted_index_BT[np.argsort(order_B)])
-        return cls(*(torch.from_numpy(part).to(input_ids_BT.device) for part in parts))
+        tokens, positions, attends = map(torch.from_numpy, trees)
+        index_BT = torch.from_numpy(sorted_index_BT[np.argsort(order_B)])
+        return cls(tokens, positions, attends, index_BT, (tokens.shape[1],))
 
     @staticmethod
     def _as_trees(
@@ -124,15 +156,22 @@ class PackedBatch:
         return tokens_GN, positions_GN, attends_GNN, index_BT
 
     def to(self, device: torch.device) -> PackedBatch:
-        """Return the batch on a device."""
-        return PackedBatch(*(upload(each, device) for each in vars(self).values()))
+        """Return the batch on a device, with the token 0 as padding."""
+        return replace(
+            self,
+            tokens=upload(self.tokens.clamp(min=0), device),
+            position_ids=upload(self.position_ids.contiguous(), device),
+            attends=None if self.attends is None else upload(self.attends, device),
+        )
 
     def inputs(self, dtype: torch.dtype) -> dict[str, Tensor]:
-        """Return `input_ids`, `position_ids` and `attention_mask` for a forward pass over the packed rows.
+        """Return `input_ids` and, for prefix trees, `position_ids` and `attention_mask`.
 
         The mask is additive, in `dtype`, with shape `(packs, 1, tokens, tokens)`. It lets a token attend only
         to itself and the earlier tokens of its own row.
         """
+        if self.attends is None:
+            return {"input_ids": self.tokens}
         mask_GNN = torch.zeros(self.attends.shape, dtype=dtype, device=self.attends.device)
         # Not the lowest finite number: a hostile adapter's attention scores could outweigh that, and let one
         # record change the losses of the others in its pack.
@@ -148,14 +187,19 @@ class PackedBatch:
 
         A shared token gets its state from the first row that has it. `is_token_BT` is False at padding.
         """
-        slots, first = np.unique(self.source_index[is_token_BT].cpu().numpy(), return_index=True)
+        slots, first = np.unique(self.source_index[is_token_BT].numpy(), return_index=True)
         packed = hidden_BTH.new_zeros(self.tokens.numel(), hidden_BTH.shape[-1])
         packed[torch.from_numpy(slots)] = hidden_BTH[is_token_BT][torch.from_numpy(first)]
         return packed.view(*self.tokens.shape, -1)
 
     def unpack(self, hidden_GNH: Tensor) -> Tensor:
         """Gather packed hidden states `(G, N, H)` back into the original rows, `(B, T, H)`."""
-        return hidden_GNH.flatten(0, 1)[self.source_index]
+        return hidden_GNH.flatten(0, 1)[upload(self.source_index, hidden_GNH.device)]
+
+    def select(self, hidden_GNH: Tensor, rows: NDArray[np.int64], positions: NDArray[np.int64]) -> Tensor:
+        """Gather the hidden states at some positions of the original rows, `(positions, H)`."""
+        index = upload(self.source_index.numpy()[rows, positions], hidden_GNH.device)
+        return hidden_GNH.flatten(0, 1).index_select(0, index)
 
 
 def max_pack_length(config: PretrainedConfig) -> int:
@@ -179,13 +223,13 @@ def supports_packing(forward: Callable[..., Tensor], device: torch.device, dtype
         dtype: The model's dtype, which sets the tolerance.
     """
     rows = [[1, 2, 3, 4, 5], [1, 2, 3, 6, 7], [1, 2, 9, 3, 1], [1, 2, 9, 8, 4]]
-    input_ids_BT = torch.tensor(rows, device=device)
+    input_ids_BT = torch.tensor(rows)
     packing = PackedBatch.build(input_ids_BT, hidden_size=1024, max_tokens=7)
     assert packing is not None
     try:
         with torch.no_grad():
-            alone_BTH = forward(input_ids=input_ids_BT)
-            packed_BTH = packing.unpack(forward(**packing.inputs(dtype)))
+            alone_BTH = forward(input_ids=upload(input_ids_BT, device))
+            packed_BTH = packing.unpack(forward(**packing.to(device).inputs(dtype)))
     except (RuntimeError, TypeError, ValueError, AttributeError, IndexError):
         # The adapter prepends virtual tokens, or the architecture builds its own masks.
         return False

@@ -465,7 +465,7 @@ def add_probes(task: Task, data: DataSource, warn: Callable[[str], None]) -> Tas
 def _plan_transfers(task: Task, model_folder: Path | None, warn: Callable[[str], None]) -> Task:
     """Limit the inner rounds by the adapter's size, and show what a round transfers in both tiers."""
     # Imported late, because it needs torch.
-    from tier_local.learning.models.language_model import ARCHITECTURE_ERRORS
+    from tier_local.learning.models.decoder import ARCHITECTURE_ERRORS
 
     spec = Draft.parse(task.settings).to_spec()
     if not is_builtin_kind(spec.data.kind):

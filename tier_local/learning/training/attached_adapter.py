@@ -5,14 +5,17 @@ plugin's sandbox, and most plugins do not use them.
 """
 
 from abc import ABC, abstractmethod
+from collections.abc import Mapping
 
 import numpy as np
 import torch
 from torch import Tensor, nn
 
 from contracts.adapter.manifest import FloatArray, Tensors
+from tier_local.common.devices import upload
 from tier_local.common.errors import InvalidInputError, JobFailedError
 
+_DOWNLOAD_VALUES = 1 << 26
 _STATISTICS = ("running_mean", "running_var")
 
 
@@ -42,7 +45,7 @@ class AttachedAdapter(ABC):
 
     def extract(self) -> dict[str, FloatArray]:
         """Return a copy of the adapter's weights as float32 arrays, which may be read-only."""
-        return {name: to_numpy(parameter) for name, parameter in self.parameters.items()}
+        return download(self.parameters)
 
     def list_trainable(self) -> list[nn.Parameter]:
         """Return the parameters that get a gradient: neither frozen matrices nor running statistics."""
@@ -82,7 +85,7 @@ class AttachedAdapter(ABC):
         self._require_matching_shapes(tensors)
         with torch.no_grad():
             for name, parameter in self.parameters.items():
-                parameter.copy_(torch.tensor(tensors[name]))
+                parameter.copy_(upload(torch.tensor(tensors[name]), parameter.device))
 
     def _require_matching_shapes(self, tensors: Tensors) -> None:
         """Check the tensors against the model itself, because a task's manifest is untrusted."""
@@ -139,6 +142,21 @@ class ModuleWeights(AttachedAdapter):
                 # A diverging example must not fail the job, which would reveal that it exists.
                 np.nan_to_num(values, copy=False, nan=1, posinf=1, neginf=1)
         return tensors
+
+
+def download(tensors: Mapping[str, Tensor]) -> dict[str, FloatArray]:
+    """Copy tensors to float32 NumPy arrays. Unless they are huge, the host waits for a GPU only once."""
+    sizes = [each.numel() for each in tensors.values()]
+    if sum(sizes) > _DOWNLOAD_VALUES or not all(each.is_cuda for each in tensors.values()):
+        return {name: to_numpy(each) for name, each in tensors.items()}
+    parts = (
+        torch.cat([each.detach().float().flatten() for each in tensors.values()])
+        .cpu()
+        .split_with_sizes(sizes)
+    )
+    return {
+        name: part.view(each.shape).numpy() for (name, each), part in zip(tensors.items(), parts, strict=True)
+    }
 
 
 def to_numpy(tensor: Tensor) -> FloatArray:

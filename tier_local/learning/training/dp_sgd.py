@@ -1,49 +1,63 @@
 """The gradient of a DP-SGD step (arXiv:1607.00133), with the patient as the unit (arXiv:2407.07737).
 
 A patient's contribution must depend on no other patient. By default each one therefore gets passes of their
-own, which is correct for every model, adapter and precision. Where a model has `per_example_layers`, patients
-with one example of the same length share a pass, without packing or padding.
+own, which is correct for every model, adapter and precision. Patients are batched where a model has
+`shared_passes`, or else `per_example_layers`, which take single examples of the same length.
+
+The host waits for the device once, for the number of patients who counted as zero.
 
 Shapes: B patients in a pass, S labels.
 """
 
 import math
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from functools import partial
 from itertools import zip_longest
-from typing import Any, NamedTuple
+from typing import Any
 
 import numpy as np
 import torch
+from numpy.typing import NDArray
 from torch import Tensor, nn
+from torch.linalg import vector_norm
 
 from tier_local.common.devices import upload
 from tier_local.learning.training.error_boundary import ErrorBoundary
 from tier_local.learning.training.loss_scaling import LossScaler
-from tier_local.learning.training.task_model import AnyExample, TaskModel
+from tier_local.learning.training.task_model import AnyExample, Gradients, TaskModel
 from tier_local.privacy.noise import sample_gaussian, sample_index
 
 _MAX_PER_EXAMPLE_BYTES = 256 << 20
-_NOISE_BLOCK_SIZE = 1 << 16
+_NOISE_BLOCK_SIZE = 1 << 18
 
 
-class _Gradients(NamedTuple):
-    """Some patients' gradients for each trainable parameter, `(B, ...)`, and their losses per example."""
+class _ClippedSum:
+    """Adds up patients' clipped gradients in float32. One that is not finite counts as zero."""
 
-    tensors: list[Tensor]
-    losses_B: Tensor
+    def __init__(self, model: TaskModel[Any], clip_norm: float) -> None:
+        self._model, self._clip_norm, self._parameters = model, clip_norm, model.adapter.list_trainable()
+        self._total = self._parameters[0].new_zeros(sum(each.numel() for each in self._parameters))
+        self._diverged = self._total.new_zeros((), dtype=torch.int64)
 
-    @classmethod
-    def join(cls, parts: Sequence["_Gradients"]) -> "_Gradients":
-        if len(parts) == 1:
-            return parts[0]
-        tensors = [torch.cat(each) for each in zip(*(part.tensors for part in parts), strict=True)]
-        return cls(tensors, torch.cat([part.losses_B for part in parts]))
+    def add(self, gradients: Gradients) -> None:
+        tensors, count = gradients.tensors, len(gradients.losses_B)
+        # Row by row, because a float32 norm over millions of values comes out too small.
+        row_norms = [vector_norm(each, dim=-1, dtype=torch.float32).reshape(count, -1) for each in tensors]
+        norms_B = torch.cat(row_norms, dim=1).square().sum(dim=1).sqrt()
+        self._diverged += (~norms_B.isfinite()).sum()
+        factors_B = _compute_factors(self._model, gradients, norms_B, self._clip_norm)
+        totals = self._total.split_with_sizes([each[0].numel() for each in tensors])
+        for total, each in zip(totals, tensors, strict=True):
+            total.add_(factors_B @ each.nan_to_num_(0, 0, 0).reshape(count, -1).float())
 
-    def select(self, rows: list[int]) -> "_Gradients":
-        return _Gradients([each[rows] for each in self.tensors], self.losses_B[rows])
+    def finish(self) -> int:
+        """Make the sum the parameters' gradient, and return the number of patients who counted as zero."""
+        totals = self._total.split_with_sizes([each.numel() for each in self._parameters])
+        for parameter, total in zip(self._parameters, totals, strict=True):
+            parameter.grad = total.view_as(parameter)
+        return int(self._diverged)
 
 
 def sum_clipped_gradients(
@@ -72,10 +86,9 @@ def sum_clipped_gradients(
     Returns:
         The number of patients who counted as zero.
     """
-    parameters = model.adapter.list_trainable()
-    totals, dropped = [torch.zeros_like(each) for each in parameters], 0
+    total, dropped, before_pass = _ClippedSum(model, clip_norm), 0, boundary.exempt(before_pass)
+    patients = _add_shared_passes(model, patients, total, before_pass, boundary, split)
     groups = deque(_group_patients(model, patients, micro_batch_size))
-    before_pass = boundary.exempt(before_pass)
     while groups:
         group = groups.popleft()
         if model.shared_pass_rows and len(group[0]) == 1 and model.can_share_pass(group[0][0]):
@@ -93,33 +106,60 @@ def sum_clipped_gradients(
                 # One patient's error must not silence those who shared the pass.
                 groups.extend([patient] for patient in group)
             continue
-        gradients, losses_B = result
-        # Row by row, because a float32 norm over millions of values comes out too small.
-        row_norms = [torch.linalg.vector_norm(each, dim=-1).reshape(len(group), -1) for each in gradients]
-        norms_B = torch.cat(row_norms, dim=1).square().sum(dim=1).sqrt()
-        if diverged := int((~norms_B.isfinite()).sum()):
-            gradients = [each.nan_to_num_(0, 0, 0) for each in gradients]
-        factors_B = _compute_factors(model, _Gradients(gradients, losses_B), norms_B, clip_norm)
-        for total, gradient in zip(totals, gradients, strict=True):
-            total.add_(torch.tensordot(factors_B, gradient, dims=1))
-        dropped += diverged
-    for parameter, total in zip(parameters, totals, strict=True):
-        parameter.grad = total
-    return dropped
+        total.add(result)
+    return dropped + total.finish()
 
 
-def add_noise(parameters: Sequence[Tensor], std: float) -> None:
-    """Add fresh Gaussian noise to every value of the parameters' gradients."""
+def draw_noise(parameters: Sequence[Tensor], std: float) -> Iterator[Callable[[], NDArray[np.float64]]]:
+    """Yield a function for each block of the parameters' values, which draws its Gaussian noise."""
     for parameter in parameters:
-        assert parameter.grad is not None
-        parameter.grad = parameter.grad.contiguous()
-        for block in torch.split(parameter.grad.view(-1), _NOISE_BLOCK_SIZE):
-            # Rounding a float64 sum discards the low bits that can betray its terms (Mironov 2012).
-            block.copy_(block.double() + upload(sample_gaussian(len(block), std), block.device))
+        for start in range(0, parameter.numel(), _NOISE_BLOCK_SIZE):
+            yield partial(sample_gaussian, min(_NOISE_BLOCK_SIZE, parameter.numel() - start), std)
+
+
+def add_noise(parameters: Sequence[Tensor], draws: Iterable[Callable[[], NDArray[np.float64]]]) -> None:
+    """Add the noise from `draw_noise` to every value of the parameters' gradients."""
+    gradients = (each.grad.view(-1) for each in parameters if each.grad is not None)
+    blocks = (block for each in gradients for block in torch.split(each, _NOISE_BLOCK_SIZE))
+    for block, draw in zip(blocks, draws, strict=True):
+        # Rounding a float64 sum discards the low bits that can betray its terms (Mironov 2012).
+        block.copy_(block.double() + upload(draw(), block.device))
+
+
+def _add_shared_passes(
+    model: TaskModel[Any],
+    patients: Sequence[Sequence[AnyExample]],
+    total: _ClippedSum,
+    before_pass: Callable[[], None],
+    boundary: ErrorBoundary,
+    split: Callable[[AnyExample], Sequence[AnyExample]],
+) -> Sequence[Sequence[AnyExample]]:
+    """Add the patients that the model's `shared_passes` take, and return the others."""
+    if (passes := model.shared_passes) is None:
+        return patients
+
+    def admit(patient: Sequence[AnyExample]) -> Sequence[AnyExample] | None:
+        windows = [window for each in patient for window in split(each)]
+        return windows if passes.accepts(windows) else None
+
+    # A patient's error recurs in their own pass, and is reported there.
+    admitted = [ErrorBoundary().attempt("a gradient", partial(admit, each)) for each in patients]
+    others = [patient for patient, windows in zip(patients, admitted, strict=True) if not windows]
+    sharing = list(filter(None, admitted))
+    for indices in passes.plan(sharing):
+        before_pass()
+        group = [sharing[index] for index in indices]
+        # No record can make a pass of fixed shape fail, but another process can take the GPU's memory.
+        if (result := boundary.attempt("a gradient", partial(passes.compute, group))) is None:
+            others += group
+        else:
+            total.add(result)
+        del result
+    return others
 
 
 def _compute_factors(
-    model: TaskModel[Any], gradients: _Gradients, norms_B: Tensor, clip_norm: float
+    model: TaskModel[Any], gradients: Gradients, norms_B: Tensor, clip_norm: float
 ) -> Tensor:
     """Return the factor that gives each patient's gradient a norm of at most `clip_norm`."""
     if model.calibrated_bias is not None:
@@ -138,11 +178,11 @@ def _read_errors(model: TaskModel[Any], gradients: Sequence[Tensor], norms_B: Te
     """Return ‖probabilities - label‖ / √2, from the gradient of the logits' bias."""
     pairs = list(zip(model.adapter.list_trainable(), gradients, strict=True))
     errors_BS = next(gradient for parameter, gradient in pairs if parameter is model.calibrated_bias)
-    errors_B: Tensor = torch.linalg.vector_norm(errors_BS, dim=1) / math.sqrt(2)
+    errors_B: Tensor = vector_norm(errors_BS, dim=1) / math.sqrt(2)
     if model.baseline_hazards is not None:
         # Only the rest is proportional. With the whole norm, early events would outweigh late ones.
         rest = [each.flatten(1) for parameter, each in pairs if parameter is not model.baseline_hazards]
-        errors_B = errors_B / torch.linalg.vector_norm(torch.cat(rest, dim=1), dim=1) * norms_B
+        errors_B = errors_B / vector_norm(torch.cat(rest, dim=1), dim=1) * norms_B
     return errors_B
 
 
@@ -168,7 +208,7 @@ def _compute_alone(
     split: Callable[[AnyExample], Sequence[AnyExample]],
     micro_batch_size: int,
     before_pass: Callable[[], None],
-) -> _Gradients:
+) -> Gradients:
     """Return one patient's gradient."""
     examples = [window for each in whole_examples for window in split(each)]
     parameters, targets = model.adapter.list_trainable(), model.count_targets(examples)
@@ -186,25 +226,25 @@ def _compute_alone(
     # A new scaler, so that one patient's overflow does not change the precision for the next.
     losses = LossScaler(parameters, model.dtype).compute_gradients(backward)
     tensors = [(torch.zeros_like(each) if each.grad is None else each.grad)[None] for each in parameters]
-    return _Gradients(tensors, losses.mean()[None] * targets / len(examples))
+    return Gradients(tensors, losses.mean()[None] * targets / len(examples))
 
 
 def _compute_in_shared_passes(
     model: TaskModel[Any], examples: Sequence[AnyExample], before_pass: Callable[[], None]
-) -> _Gradients:
+) -> Gradients:
     """Return the examples' gradients from as few passes as the token budget allows."""
 
-    def run_pass(rows: slice) -> _Gradients:
+    def run_pass(rows: slice) -> Gradients:
         before_pass()
         return _compute_together(model, examples[rows])
 
     passes = [each for _, each in model.budget.copy().map(run_pass, [each.length for each in examples])]
-    return _Gradients.join(passes)
+    return _join(passes)
 
 
 def _compute_in_random_rows(
     model: TaskModel[Any], examples: Sequence[AnyExample], rows: int, before_pass: Callable[[], None]
-) -> _Gradients:
+) -> Gradients:
     """Return the examples' gradients in random order, from passes of a fixed size.
 
     A matrix product rounds differently in each row and at each size, and a crafted parent can amplify that.
@@ -217,12 +257,20 @@ def _compute_in_random_rows(
     for batch in zip_longest(*queues):
         before_pass()
         gradients = _compute_together(model, [examples[0] if each is None else each for each in batch])
-        used = [row for row, each in enumerate(batch) if each is not None]
-        passes.append(gradients.select(used))
-    return _Gradients.join(passes)
+        rows_used = np.flatnonzero([each is not None for each in batch])
+        used = upload(rows_used, gradients.losses_B.device)
+        passes.append(Gradients([each[used] for each in gradients.tensors], gradients.losses_B[used]))
+    return _join(passes)
 
 
-def _compute_together(model: TaskModel[Any], examples: Sequence[AnyExample]) -> _Gradients:
+def _join(parts: Sequence[Gradients]) -> Gradients:
+    if len(parts) == 1:
+        return parts[0]
+    tensors = [torch.cat(each) for each in zip(*(part.tensors for part in parts), strict=True)]
+    return Gradients(tensors, torch.cat([part.losses_B for part in parts]))
+
+
+def _compute_together(model: TaskModel[Any], examples: Sequence[AnyExample]) -> Gradients:
     """Return each example's gradient from one pass."""
     from opacus.grad_sample import compute_linear_grad_sample
 
@@ -243,4 +291,4 @@ def _compute_together(model: TaskModel[Any], examples: Sequence[AnyExample]) -> 
         targets_B = np.array([model.count_targets([each]) for each in examples])
         losses_B = model.backward(examples, 1 / targets_B)
     tensors = [gradients[each] for each in model.adapter.list_trainable()]
-    return _Gradients(tensors, losses_B * upload(targets_B, losses_B.device))
+    return Gradients(tensors, losses_B * upload(targets_B, losses_B.device))

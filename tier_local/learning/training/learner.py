@@ -25,7 +25,7 @@ from tier_local.common.devices import (
     configure_determinism,
     measure_peak_bytes,
 )
-from tier_local.learning.training.attached_adapter import to_numpy
+from tier_local.learning.training.attached_adapter import download
 from tier_local.learning.training.batches import infinite_batches
 from tier_local.learning.training.context import LearnerContext, StepResult
 from tier_local.learning.training.error_boundary import ErrorBoundary
@@ -103,8 +103,6 @@ class Learner:
         self._kind, self._spec, self._ranks = kind, spec, ranks or Ranks()
         self._boundary = ErrorBoundary(is_strict=not (catches_errors and self._ranks.can_abandon_passes))
         self.model = self._ranks.load_model(kind, spec, compute)
-        if compute.micro_batch_tokens is not None and self.model.budget.max_tokens is not None:
-            self.model.budget.max_tokens = compute.micro_batch_tokens
         self._adapter = self.model.adapter
         self._loss_scaler = LossScaler(list(self._adapter.parameters.values()), self.model.dtype)
 
@@ -265,7 +263,10 @@ class Learner:
                 self._adapter.load(adapter)
                 # A step also holds the patients' sum and Adam's two moments.
                 reserved = [torch.empty_like(each) for each in 3 * self._adapter.list_trainable()]
-                self.model.backward(self.model.prepare_training([example], [0], 0), np.ones(1))
+                rows = self.model.prepare_training([example], [0], 0)
+                backward = partial(self.model.backward, rows, np.ones(1))
+                discard = self._adapter.module.zero_grad
+                self.model.budget.accumulate(lambda _: backward(), [rows[0].length], None, discard)
                 del reserved
                 self._adapter.module.eval().zero_grad(set_to_none=True)
             else:
@@ -283,6 +284,10 @@ class Learner:
     def get_budget(self) -> TokenBudget:
         """Return the model's current token budget."""
         return self.model.budget
+
+    def describe_step(self) -> str | None:
+        """Return the fast paths that the model uses so far, and why it does not use others."""
+        return self.model.describe()
 
     def measure_peak_bytes(self) -> int:
         """Return the peak memory on the device so far, including any other process that runs the model."""
@@ -322,6 +327,7 @@ class Learner:
             betas=(0.0 if self._spec.has_noisy_updates else 0.9, 0.999),
             eps=training.adam_epsilon,
             weight_decay=training.weight_decay,
+            fused=all(each.is_cuda for each in parameters.values()),
         )
         losses, trained_tokens, dropped = list[float](), 0, 0
         if resume is not None:
@@ -372,10 +378,10 @@ class Learner:
 
     def _pop_gradient(self) -> dict[str, FloatArray]:
         self._adapter.module.eval()
-        gradient = {}
-        for name, parameter in self._adapter.parameters.items():
-            gradient[name] = to_numpy(
-                torch.zeros_like(parameter) if parameter.grad is None else parameter.grad
-            )
-            parameter.grad = None
-        return gradient
+        parameters = self._adapter.parameters
+        gradients = {
+            name: torch.zeros_like(each) if each.grad is None else each.grad
+            for name, each in parameters.items()
+        }
+        self._adapter.module.zero_grad(set_to_none=True)
+        return download(gradients)

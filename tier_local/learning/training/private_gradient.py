@@ -1,6 +1,7 @@
 """The gradient of a step with differential privacy: Poisson sampling, `dp_sgd`'s clipped sum, and noise."""
 
 from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from itertools import chain, islice
 
 import torch
@@ -9,6 +10,9 @@ from tier_local.learning.training import dp_sgd
 from tier_local.learning.training.context import LearnerContext, StepResult
 from tier_local.learning.training.task_model import AnyExample
 from tier_local.privacy.noise import Patients, sample_patients
+
+_MAX_EARLY_BLOCKS = 512
+"""Blocks of noise that are drawn ahead. They take up to 1 GiB."""
 
 
 class PrivateGradient:
@@ -42,18 +46,23 @@ class PrivateGradient:
         sampled = sample_patients(self._patients, privacy.sample_rate, privacy.max_records_per_patient)
         round_examples = training.steps * training.batch_size
         rows = iter(model.prepare_training(self._examples, list(chain(*sampled)), round_examples))
-        dropped = dp_sgd.sum_clipped_gradients(
-            model,
-            [list(islice(rows, len(patient))) for patient in sampled],
-            training.max_grad_norm,
-            training.micro_batch_size or training.batch_size,
-            before_pass,
-            context.boundary,
-            context.kind.split_example,
-        )
-        if adds_noise and context.ranks.is_first:
-            dp_sgd.add_noise(
-                model.adapter.list_trainable(), privacy.noise_multiplier * training.max_grad_norm
+        noisy = model.adapter.list_trainable() if adds_noise and context.ranks.is_first else []
+        draws = list(dp_sgd.draw_noise(noisy, privacy.noise_multiplier * training.max_grad_norm))
+        with ThreadPoolExecutor(torch.get_num_threads()) as threads:
+            if noisy and noisy[0].is_cuda:
+                # The host draws the noise while the GPU computes.
+                draws[:_MAX_EARLY_BLOCKS] = [
+                    threads.submit(each).result for each in draws[:_MAX_EARLY_BLOCKS]
+                ]
+            dropped = dp_sgd.sum_clipped_gradients(
+                model,
+                [list(islice(rows, len(patient))) for patient in sampled],
+                training.max_grad_norm,
+                training.micro_batch_size or training.batch_size,
+                before_pass,
+                context.boundary,
+                context.kind.split_example,
             )
+            dp_sgd.add_noise(noisy, draws)
         context.ranks.sum_gradients(list(model.adapter.parameters.values()))
         return StepResult(0.0, 0, int(context.ranks.sum(torch.tensor([dropped]))))

@@ -8,7 +8,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar
 
 import numpy as np
 from numpy.typing import NDArray
@@ -71,6 +71,33 @@ def average_windows(
     return np.bincount(owners_W, losses_W * shares_W).astype(np.float64)
 
 
+class Gradients(NamedTuple):
+    """Some patients' gradients, and their losses per example, `(B,)`.
+
+    Each of the `tensors` has a row for each patient. Flattened and joined, a patient's rows are the gradient
+    of the trainable parameters, in their order.
+    """
+
+    tensors: list[torch.Tensor]
+    losses_B: torch.Tensor
+
+
+class SharedPasses(ABC, Generic[ExampleT]):
+    """Passes that the patients of a DP-SGD step share, in which not even rounding depends on another."""
+
+    @abstractmethod
+    def accepts(self, patient: Sequence[ExampleT]) -> bool:
+        """Return whether a patient's windows can be in such a pass."""
+
+    @abstractmethod
+    def plan(self, patients: Sequence[Sequence[ExampleT]]) -> list[list[int]]:
+        """Divide accepted patients among passes, and return the indices of each pass's."""
+
+    @abstractmethod
+    def compute(self, patients: Sequence[Sequence[ExampleT]]) -> Gradients:
+        """Run one pass, and return each patient's gradient of their mean loss per target."""
+
+
 class TaskModel(ABC, Generic[ExampleT]):
     """A task's model on one device, which computes each example's negative log-likelihood.
 
@@ -96,6 +123,15 @@ class TaskModel(ABC, Generic[ExampleT]):
     calibrated_bias: torch.Tensor | None = None
     is_calibrated_by_loss: bool = False
     baseline_hazards: torch.Tensor | None = None
+
+    @property
+    def shared_passes(self) -> SharedPasses[ExampleT] | None:
+        """The passes in which DP-SGD batches patients of any length, if the model has such."""
+        return None
+
+    def describe(self) -> str | None:
+        """Return how the model computes its passes, if it has a choice."""
+        return None
 
     def separate_rows(self) -> AbstractContextManager[None]:
         """Return a context in which `per_example_layers` get one row for each example."""

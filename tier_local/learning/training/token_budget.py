@@ -9,7 +9,7 @@ from typing import Self, TypeVar
 from tier_local.common.errors import is_out_of_memory
 
 DEFAULT_MICRO_BATCH_TOKENS = 1024
-"""For a causal language model. On a CPU, larger micro-batches use more memory without being faster."""
+"""For a causal language model on a CPU, where larger micro-batches use more memory without being faster."""
 EVALUATION_SCALE = 2
 """Without gradients, a pass takes this many times the budget, which gives packing more to share."""
 GENERATION_SCALE = 16
@@ -22,8 +22,8 @@ _T = TypeVar("_T")
 class TokenBudget:
     """Divides rows into passes of a limited size, and halves that size when a pass runs out of memory.
 
-    A pass's size is its number of rows times the length of the longest. A row that exceeds the budget gets a
-    pass of its own, and if that runs out of memory, the error is raised and the budget is restored.
+    A pass's size is its number of tokens, with any padding. A row that exceeds the budget gets a pass of its
+    own. If that runs out of memory even with checkpointing, the error is raised and the budget is restored.
 
     The methods take the `lengths` of all rows, and pass a slice of the rows to the work. `max_rows` also
     limits a pass, and `scale` multiplies the budget for work that needs less memory than training.
@@ -32,11 +32,15 @@ class TokenBudget:
         max_tokens: The budget, in the unit of `AnyExample.length`. None is no limit.
         is_fixed: Raise every error, because a pass that was abandoned cannot be repeated.
         was_reduced: Whether memory has run out.
+        max_stored_tokens: A larger training pass uses gradient checkpointing. None if the model has none.
+        is_padded: Whether the model pads a pass's rows to the length of the longest.
     """
 
     max_tokens: int | None = None
     is_fixed: bool = False
     was_reduced: bool = False
+    max_stored_tokens: int | None = None
+    is_padded: bool = True
 
     def copy(self) -> Self:
         """Return a budget for one patient's records.
@@ -45,6 +49,14 @@ class TokenBudget:
         privacy, one patient's lack of memory must not change how another's records are divided.
         """
         return replace(self)
+
+    def measure(self, lengths: Sequence[int]) -> int:
+        """Return the size of a pass with rows of these lengths."""
+        return len(lengths) * max(lengths) if self.is_padded else sum(lengths)
+
+    def needs_checkpointing(self, tokens: int) -> bool:
+        """Return whether a training pass of this size must recompute its activations."""
+        return self.max_stored_tokens is not None and tokens > self.max_stored_tokens
 
     def count_rows(self, length: int, max_rows: int, scale: int = 1) -> int:
         """Return how many rows of this length a pass takes."""
@@ -87,7 +99,7 @@ class TokenBudget:
             while True:
                 results = []
                 for rows in self.split(lengths, max_rows):
-                    if (result := self._attempt(backward, rows, lengths, 1)) is None:
+                    if (result := self._attempt(backward, rows, lengths, 1, is_training=True)) is None:
                         break
                     results.append(result)
                 else:
@@ -97,33 +109,46 @@ class TokenBudget:
     @contextmanager
     def _restoring_on_error(self) -> Iterator[None]:
         """Keep a record that fails at any size from slowing down all later work."""
-        before = self.max_tokens, self.was_reduced
+        before = vars(self).copy()
         try:
             yield
         except Exception:
-            self.max_tokens, self.was_reduced = before
+            vars(self).update(before)
             raise
 
     def _take(self, lengths: Sequence[int], start: int, max_rows: int | None, scale: int) -> slice:
         stop = min(len(lengths), start + (max_rows or len(lengths)))
         if self.max_tokens is not None:
-            longest = 0
+            longest = total = 0
             for index in range(start, stop):
-                longest = max(longest, lengths[index])
-                if index - start >= self.count_rows(longest, stop - start, scale):
+                longest, total = max(longest, lengths[index]), total + lengths[index]
+                size = (index - start + 1) * longest if self.is_padded else total
+                if index > start and size > scale * self.max_tokens:
                     return slice(start, index)
         return slice(start, stop)
 
     def _attempt(
-        self, work: Callable[[slice], _T], rows: slice, lengths: Sequence[int], scale: int
+        self,
+        work: Callable[[slice], _T],
+        rows: slice,
+        lengths: Sequence[int],
+        scale: int,
+        *,
+        is_training: bool = False,
     ) -> _T | None:
         """Return the result of a pass, or None after reducing the budget."""
         try:
             return work(rows)
         except Exception as error:
-            if self.is_fixed or rows.stop - rows.start == 1 or not is_out_of_memory(error):
+            if self.is_fixed or not is_out_of_memory(error):
                 raise
-        self.max_tokens = (rows.stop - rows.start) * max(lengths[rows]) // (2 * scale)
+            size = self.measure(lengths[rows])
+            if rows.stop - rows.start > 1:
+                self.max_tokens = size // (2 * scale)
+            elif is_training and self.max_stored_tokens is not None and size <= self.max_stored_tokens:
+                self.max_stored_tokens = size // 2
+            else:
+                raise
         self.was_reduced = True
         # The traceback's reference cycles hold the failed pass's activations.
         gc.collect()

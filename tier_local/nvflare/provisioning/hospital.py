@@ -110,7 +110,7 @@ class HospitalSettings(BaseModel):
     """
     attn_implementation: Annotated[AttnImplementation | None, Field(examples=["sdpa"])] = None
     """The attention implementation: `eager`, `sdpa` or `flash_attention_2`. If unset, `sdpa` for models
-    that support it, and `eager` for others.
+    that support it, and `eager` for others. `eager` and `flash_attention_2` turn the fast paths off.
     """
     micro_batch_tokens: Annotated[int | None, Field(ge=1, le=1 << 20, examples=[1024])] = None
     """The most tokens in one training pass of a causal language model, including padding. Votes take twice

@@ -177,6 +177,10 @@ class RankWorker:
         """Return this rank's token budget."""
         return self._learner.get_budget()
 
+    def describe_step(self) -> str | None:
+        """Return the fast paths that this rank uses."""
+        return self._learner.describe_step()
+
     def measure_peak_bytes(self) -> int:
         """Return this rank's peak memory."""
         return self._learner.measure_peak_bytes()

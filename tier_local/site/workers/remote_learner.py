@@ -83,6 +83,13 @@ class RemoteLearner:
         budgets = (TokenBudget(**each) for each in self._group.call("get_budget", {}, lambda: None))
         return min(budgets, key=lambda each: (not each.was_reduced, each.max_tokens or 0))
 
+    def describe_step(self) -> str | None:
+        """Return the workers' distinct results of `Learner.describe_step`."""
+        return (
+            " | ".join(dict.fromkeys(filter(None, self._group.call("describe_step", {}, lambda: None))))
+            or None
+        )
+
     def measure_peak_bytes(self) -> int:
         """Return the highest of the workers' peaks."""
         return int(max(self._group.call("measure_peak_bytes", {}, lambda: None)))

@@ -34,10 +34,10 @@ def test_recommended_settings_follow_the_hospitals_size() -> None:
     assert list(map(describe, (20, 400, 50_000))) == [(10, 10, 1, 64), (10, 80, 4, 64), (16, 1000, 10, 256)]
 
 
-@pytest.mark.parametrize(("tokens", "size"), [(64, 4), (512, 2), (8192, 1)])
-def test_only_a_private_task_limits_micro_batches(tokens: int, size: int) -> None:
+@pytest.mark.parametrize("tokens", [64, 512, 8192])
+def test_no_task_limits_micro_batches(tokens: int) -> None:
     specs = (each.update({"data": {"max_tokens": tokens}}).to_spec() for each in (CHAT, PRIVATE))
-    assert [each.training.micro_batch_size for each in specs] == [None, size]
+    assert [each.training.micro_batch_size for each in specs] == [None, None]
 
 
 def test_a_schema_keeps_its_nulls() -> None:

@@ -1,8 +1,7 @@
 """An in-memory cache of the activations of the frozen blocks below the adapter.
 
 These blocks give an example the same hidden states in every step and for every adapter. With the states
-cached, a forward pass skips them. The model still builds its own masks and position embeddings, so this needs
-no architecture-specific code; `ActivationCache.is_exact` verifies it.
+cached, a forward pass skips them. `ActivationCache.is_exact` verifies that the architecture allows it.
 
 Rounding depends on which examples share a forward pass. States are therefore computed and cached for whole
 groups of examples, which only the dataset and the token budget determine. A result is then bit-identical
@@ -17,17 +16,13 @@ from contextlib import suppress
 
 import numpy as np
 import torch
-from torch import Tensor, nn
+from torch import Tensor
 from torch.nn.utils.rnn import pad_sequence
 
 from tier_local.common.devices import upload
 from tier_local.learning.kinds.language.encoding import Batch, Example, batches_by_length
-from tier_local.learning.models.language_model import (
-    ARCHITECTURE_ERRORS,
-    LanguageModel,
-    patch_forward,
-    run_until,
-)
+from tier_local.learning.models.decoder import ARCHITECTURE_ERRORS, LanguageModel, LowerStates
+from tier_local.learning.models.packing import PackedBatch
 from tier_local.learning.training.token_budget import TokenBudget
 
 MAX_BYTES = 512 << 20
@@ -63,8 +58,7 @@ class ActivationCache:
 
     Args:
         model: The model.
-        frozen_blocks: Its transformer blocks below the lowest adapted one; at least one.
-        device: The model's device.
+        frozen_blocks: The number of its transformer blocks below the lowest adapted one; at least one.
         max_bytes: Size limit. The latest group is kept even if it is larger.
         packs_groups: Whether a group is packed. Only a mask then separates its rows, which crafted weights
             could outweigh.
@@ -76,47 +70,52 @@ class ActivationCache:
     def __init__(
         self,
         model: LanguageModel,
-        frozen_blocks: Sequence[nn.Module],
-        device: torch.device,
+        frozen_blocks: int,
         max_bytes: int = MAX_BYTES,
         *,
         packs_groups: bool = True,
     ) -> None:
-        self._model, self._blocks, self._device, self._max_bytes = model, frozen_blocks, device, max_bytes
+        self._model, self._blocks, self._max_bytes = model, frozen_blocks, max_bytes
         self._states: OrderedDict[tuple[object, ...], list[Tensor]] = OrderedDict()
-        self._packs_groups, self._returns_tuples = packs_groups, False
+        self._packs_groups = packs_groups
         self.size_bytes = 0
 
     def can_hold(self, tokens: int) -> bool:
         """Return whether the activations of this many tokens fit into the cache."""
         return tokens * self._model.hidden_state_bytes <= self._max_bytes
 
-    def hidden_states(
-        self, rows: Sequence[Example], groups: Groups | None = None, budget: TokenBudget | None = None
-    ) -> Tensor:
-        """Run the decoder from the cached activations, and return its last hidden states, `(B, T, H)`.
+    def look_up(
+        self,
+        rows: Sequence[Example],
+        batch: PackedBatch,
+        groups: Groups | None = None,
+        budget: TokenBudget | None = None,
+    ) -> LowerStates:
+        """Return the frozen blocks' output for a batch, on the model's device.
 
         Args:
-            rows: The batch. Missing activations are computed and cached.
+            rows: The batch's rows. Missing activations are computed and cached.
+            batch: The form in which the decoder sees them.
             groups: The result of `group_examples` for the dataset. A row without a group, such as a window
                 of a long record, is computed alone. Default: the batch is one group.
             budget: Divides each of the `groups`, which can be larger than the batch. Default: no limit.
         """
         if groups is None:
-            return self._run_upper(rows, self._lookup(rows))
+            return self._pack(self._lookup(rows), batch)
         budget = budget or TokenBudget()
-        return self._run_upper(rows, [self._lookup_row(row, groups.get(row, [row]), budget) for row in rows])
+        return self._pack([self._lookup_row(row, groups.get(row, [row]), budget) for row in rows], batch)
 
     @torch.no_grad()
     def is_exact(self) -> bool:
         """Test on synthetic tokens whether skipping the frozen blocks reproduces a full forward pass."""
         rows = [Example.from_prompt(np.array(tokens, dtype=np.int32)) for tokens in ([1, 2, 3], [1, 2, 4])]
+        batch = self._model.pack(torch.from_numpy(Batch.collate(rows).input_ids))
         try:
-            split_BTH = self._run_upper(rows, self._run_lower(rows))
+            split = self._model.decode(batch, lower=self._pack(self._run_lower(rows), batch))
         except ARCHITECTURE_ERRORS:
             # This architecture passes more than hidden states between its blocks.
             return False
-        return torch.equal(split_BTH, self._run(rows))
+        return torch.equal(split, self._model.decode(batch))
 
     def _lookup_row(self, row: Example, group: Sequence[Example], budget: TokenBudget) -> Tensor:
         def lookup(part: slice) -> list[Tensor]:
@@ -146,27 +145,14 @@ class ActivationCache:
     @torch.no_grad()
     def _run_lower(self, rows: Sequence[Example]) -> list[Tensor]:
         """Return each row's `(T, H)` output of the frozen blocks."""
-        input_ids_BT = self._input_ids(rows)
-        output = run_until(self._blocks[-1], lambda: self._run(rows))
-        self._returns_tuples = isinstance(output, tuple)
-        hidden = output[0] if self._returns_tuples else output
-        packed = self._model.pack(input_ids_BT)
-        hidden_BTH = hidden.cpu() if packed is None else packed.unpack(hidden.cpu())
-        return [each[: len(row.input_ids)].clone() for each, row in zip(hidden_BTH, rows, strict=True)]
+        padded = Batch.collate(rows)
+        batch = self._model.pack(torch.from_numpy(padded.input_ids))
+        hidden_BTH = batch.unpack(
+            self._model.decode_lower(batch, padded.images, self._blocks).hidden_GNH.cpu()
+        )
+        return [each[: row.length].clone() for each, row in zip(hidden_BTH, rows, strict=True)]
 
-    def _run_upper(self, rows: Sequence[Example], states: list[Tensor]) -> Tensor:
-        input_ids_BT = self._input_ids(rows)
-        hidden = pad_sequence(states, batch_first=True)
-        if (packed := self._model.pack(input_ids_BT)) is not None:
-            hidden = packed.pack(hidden, input_ids_BT >= 0)
-        hidden = upload(hidden, self._device)
-        output = (hidden, None) if self._returns_tuples else hidden
-        with patch_forward(self._blocks, lambda *_args, **_options: output):
-            return self._run(rows)
-
-    def _run(self, rows: Sequence[Example]) -> Tensor:
-        batch = Batch.collate(rows)
-        return self._model.hidden_states(torch.from_numpy(batch.input_ids), batch.images)
-
-    def _input_ids(self, rows: Sequence[Example]) -> Tensor:
-        return torch.from_numpy(Batch.collate(rows).input_ids)
+    def _pack(self, states: list[Tensor], batch: PackedBatch) -> LowerStates:
+        hidden_BTH = pad_sequence(states, batch_first=True)
+        is_token_BT = torch.arange(hidden_BTH.shape[1]) < torch.tensor(list(map(len, states)))[:, None]
+        return LowerStates(self._blocks, upload(batch.pack(hidden_BTH, is_token_BT), self._model.device))

@@ -18,7 +18,7 @@ from transformers import GenerationConfig, PreTrainedTokenizerFast, TextStreamer
 
 from tier_local.common.devices import upload
 from tier_local.learning.kinds.language.encoding import PAD, Example
-from tier_local.learning.models.language_model import ImageEmbedder
+from tier_local.learning.models.decoder import ImageEmbedder
 from tier_local.learning.training.token_budget import (
     DEFAULT_MICRO_BATCH_TOKENS,
     GENERATION_SCALE,

@@ -1,4 +1,4 @@
-"""Losses and gradients of a causal language model, with packing, cached activations and chunked logits.
+"""Losses and gradients of a causal language model, with the passes that its `StepPlan` has chosen.
 
 Shapes: B batch size, T sequence length, H hidden size, N target positions, S labels, W windows.
 """
@@ -6,24 +6,21 @@ Shapes: B batch size, T sequence length, H hidden size, N target positions, S la
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack
 from dataclasses import dataclass
-from functools import partial
+from functools import cached_property, partial
 from itertools import chain, filterfalse, product
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 import torch
 import transformers.modeling_utils
 from numpy.typing import NDArray
 from torch import Tensor
-from torch.nn.functional import cross_entropy
 
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
-from contracts.task.adapter import Lora
 from contracts.task.data import get_label_shares, require_language_data
 from tier_local.common.compute import ComputeOptions
 from tier_local.common.devices import upload
@@ -40,25 +37,27 @@ from tier_local.learning.kinds.language.encoding import (
     batches_by_length,
     sort_by_length,
 )
+from tier_local.learning.kinds.language.fixed_passes import FixedPasses
 from tier_local.learning.kinds.language.objectives import TargetPositions, build_objective
+from tier_local.learning.kinds.language.sizing import (
+    PassLimits,
+    allows_checkpointing,
+    fit_to_gpu,
+    follow_task,
+)
+from tier_local.learning.kinds.language.step_plan import StepPlan, is_plain_lora
 from tier_local.learning.kinds.language.vision import VisionTower
-from tier_local.learning.models.blocks import get_blocks
-from tier_local.learning.models.language_model import LanguageModel, load_model
+from tier_local.learning.models.decoder import LanguageModel, LowerStates, PassOptions
+from tier_local.learning.models.language_model import load_model
+from tier_local.learning.models.packing import PackedBatch
 from tier_local.learning.training.adapters import attach
 from tier_local.learning.training.attached_adapter import AttachedAdapter
 from tier_local.learning.training.label_offsets import adjust_logits
 from tier_local.learning.training.task_model import ProgressCallback, TaskModel, average_windows
 from tier_local.learning.training.token_budget import (
-    DEFAULT_MICRO_BATCH_TOKENS,
     EVALUATION_SCALE,
-    TokenBudget,
 )
 
-LOGITS_CHUNK_SIZES = {"cpu": 64, "cuda": 256}
-"""Positions per call of the LM head. With a vocabulary of 250,000, the logits of 64 take 64 MB.
-
-A GPU needs more of them, or it would spend its time reading the head's weights.
-"""
 _COLLECTION_BATCH_TOKENS = 512
 _MIN_CACHED_EPOCHS = 1 / 3
 """Training that covers less of its data in a round would cache mostly activations that it never uses."""
@@ -73,22 +72,47 @@ class CausalLmModel(TaskModel[Example]):
         folder: Local folder of the base model.
         spec: The task.
         encoder: The task's encoder, which provides the label tokens.
-        compute: The device and the attention implementation.
+        compute: The site's choices.
     """
+
+    _calls_blocks_directly = True
 
     def __init__(self, folder: Path, spec: TaskSpec, encoder: Encoder, compute: ComputeOptions) -> None:
         self._spec, self._encoder, self.device = spec, encoder, compute.device
         self._objective = build_objective(encoder, get_label_shares(spec.data))
         model, self.adapter = self._load(folder, compute)
-        self.dtype, self.budget = model.dtype, TokenBudget(DEFAULT_MICRO_BATCH_TOKENS)
+        limits = self._select_limits(model, folder, compute)
+        self.dtype, self.budget = model.dtype, limits.budget
         images, precision = encoder.images, spec.base_model.precision
         self.vision_tower = VisionTower(model, images, precision) if images else None
-        self._model = LanguageModel(model, self.adapter.module, self.vision_tower)
-        self._model.enable_packing()
-        self._activations = self._create_cache(list(get_blocks(model))[: self.adapter.first_block])
+        stock = LanguageModel(model, self.adapter.module, self.vision_tower)
+        blocks_owner = model if self._calls_blocks_directly else None
+        self._plan = StepPlan(stock, blocks_owner, self.adapter, self._objective, spec, compute, limits)
+        self._model, self._head = self._plan.model, self._plan.head
+        # There, recomputing the frozen blocks in large passes is faster than copying their output.
+        self._is_direct_on_gpu = self._plan.is_direct and self.device.type == "cuda"
+        self._activations = self._create_cache(self.adapter.first_block)
         self._training_groups: Groups | None = None
         self.is_calibrated_by_loss = spec.is_calibrated
         self.per_example_layers = self._find_per_example_layers(model)
+
+    @cached_property
+    def shared_passes(self) -> FixedPasses | None:
+        """The passes that patients of any length share. They are tried when a step first needs them."""
+        if self.per_example_layers:
+            return None
+        return self._plan.build_fixed_passes(self._look_up_single_states)
+
+    def describe(self) -> str:
+        """Return the paths that have passed their trials so far, and the size of a pass."""
+        tokens, stored = self.budget.max_tokens or 0, self.budget.max_stored_tokens
+        longest = max(tokens, require_language_data(self._spec.data).max_tokens)
+        checkpointing = (
+            f"checkpointing above {stored:,}"
+            if self.budget.needs_checkpointing(longest)
+            else "no checkpointing"
+        )
+        return f"up to {tokens:,} tokens per pass, {checkpointing}, {self._plan.describe()}"
 
     def separate_rows(self) -> AbstractContextManager[None]:
         """Return a context in which the adapted blocks run without packing."""
@@ -98,15 +122,12 @@ class CausalLmModel(TaskModel[Example]):
         self, examples: Sequence[Example], needed: Sequence[int], round_examples: int
     ) -> list[Example]:
         """Append their labels to the examples, and decide whether to cache activations."""
-        # Gradient checkpointing is active only in training mode. Dropout is off, so the mode changes nothing
-        # else.
-        self.adapter.module.train(self._spec.training.gradient_checkpointing)
         is_cached = self._should_cache(examples, round_examples)
         is_isolated = self._spec.isolates_patients
         if is_isolated and not (is_cached and self.per_example_layers):
             # Patients share no pass through the frozen blocks here.
             separate = [self._objective.training_row(examples[index]) for index in needed]
-            self._training_groups = {row: [row] for row in separate}
+            self._training_groups = None if self._is_direct_on_gpu else {}
             return separate
         indices = range(len(examples)) if is_cached else needed
         rows = {index: self._objective.training_row(examples[index]) for index in indices}
@@ -121,39 +142,23 @@ class CausalLmModel(TaskModel[Example]):
 
     def count_targets(self, batch: Sequence[Example]) -> int:
         """Return the number of target tokens in a batch."""
-        return len(self._objective.target_positions(Batch.collate(batch)).targets)
+        return sum(map(self._objective.count_targets, batch))
 
     def backward(self, batch: Sequence[Example], weights_B: NDArray[np.float64]) -> Tensor:
         """Accumulate the gradient of the weighted token losses; return each example's mean loss per token."""
-        # With gradient checkpointing, the backward pass repeats the forward pass, so this covers both.
-        with self._without_input_casts():
-            return self._backward(batch, weights_B)
-
-    def _backward(self, batch: Sequence[Example], weights_B: NDArray[np.float64]) -> Tensor:
         padded = Batch.collate(batch)
         positions = self._objective.target_positions(padded)
-        budget = self.budget.copy() if self._spec.isolates_patients else self.budget
-        hidden_BTH = (
-            self._run_decoder(padded)
-            if self._activations is None or self._training_groups is None
-            else self._activations.hidden_states(batch, self._training_groups, budget)
-        )
-        hidden_NH = _gather(hidden_BTH, positions)
-        # Backpropagate through the LM head chunk by chunk into this leaf, then once through the decoder.
-        leaf_NH = hidden_NH.detach().requires_grad_()
-        weights_N = upload(weights_B[positions.rows], self.device)
-        token_losses = []
-        for chunk, scores, targets_N in self._score_chunks(leaf_NH, positions):
-            rows = [batch[row] for row in positions.rows[chunk]]
-            scores = self._objective.adjust(scores, rows, positions.positions[chunk].tolist())
-            losses_N = cross_entropy(scores, targets_N, reduction="none")
-            (losses_N * weights_N[chunk]).sum().backward()  # type: ignore[no-untyped-call]
-            token_losses.append(losses_N.detach().double())
-        # It does not if only the head has an adapter.
-        if hidden_NH.requires_grad:
-            hidden_NH.backward(leaf_NH.grad)  # type: ignore[no-untyped-call]
-        targets_B = np.bincount(positions.rows, minlength=len(batch))
-        return torch.stack([each.mean() for each in torch.split(torch.cat(token_losses), targets_B.tolist())])
+        packed, lower = self._model.pack(torch.from_numpy(padded.input_ids)), None
+        options = self._plan.select_training_options(self.budget.measure([each.length for each in batch]))
+        with self._model.without_input_casts():
+            if self._activations is not None and self._training_groups is not None:
+                budget = self.budget.copy() if self._spec.isolates_patients else self.budget
+                lower = self._activations.look_up(batch, packed, self._training_groups, budget)
+            hidden = self._model.decode(packed, padded.images, lower, options)
+            hidden_NH = packed.select(hidden, positions.rows, positions.positions)
+            del hidden
+            losses_B = self._head.backward(hidden_NH, batch, positions, weights_B, options)
+        return losses_B / upload(np.bincount(positions.rows, minlength=len(batch)), self.device)
 
     def evaluate(
         self,
@@ -203,6 +208,10 @@ class CausalLmModel(TaskModel[Example]):
         rows_per_example = len(rows) // len(examples)
         metrics = {name: _LossAccumulator(len(rows)) for name in adapters}
         done, loaded = 0, None
+        cache = None if self._is_direct_on_gpu and len(adapters) == 1 else self._activations
+        # Under differential privacy, the other patients' lengths must not decide about rounding.
+        tokens = 0 if separately or cache else len(adapters) * sum(each.length for each in rows)
+        options = self._plan.select_evaluation_options(tokens)
 
         def score(names: Sequence[str], order: Sequence[int], part: slice) -> dict[str, _Scores]:
             nonlocal loaded
@@ -212,14 +221,18 @@ class CausalLmModel(TaskModel[Example]):
                     loaded = None
                     self.adapter.load(adapters[name])
                     loaded = name
-                scores[name] = self._score(rows, order[part])
+                scores[name] = self._score(rows, order[part], cache, options)
             return scores
 
         # With cached activations, all adapters use a batch's before they can be evicted. Otherwise, load
         # each adapter once instead of once per batch.
-        groups = [[name] for name in adapters] if self._activations is None else [list(adapters)]
+        groups = [[name] for name in adapters] if cache is None else [list(adapters)]
         size = rows_per_example if separately else len(rows)
-        with torch.inference_mode(), self._without_input_casts():
+        with (
+            torch.inference_mode(),
+            self._model.without_input_casts(),
+            self._plan.share_prefixes(rows_per_example > 1),
+        ):
             for names, start in product(groups, range(0, len(rows), size)):
                 order, lengths = sort_by_length(rows[start : start + size], rows_per_example)
                 work = partial(score, names, [start + index for index in order])
@@ -245,7 +258,7 @@ class CausalLmModel(TaskModel[Example]):
                     layer.register_forward_pre_hook(lambda each, args: latest.update({each: args[0]}))
                 )
             for _, batch in batches_by_length(rows, _COLLECTION_BATCH_TOKENS):
-                self._run_decoder(batch)
+                self._model.hidden_states(torch.from_numpy(batch.input_ids), batch.images)
                 positions = self._objective.target_positions(batch)
                 for name, layer in layers.items():
                     inputs_BTH = latest.pop(layer).reshape(*batch.input_ids.shape, -1)
@@ -253,13 +266,11 @@ class CausalLmModel(TaskModel[Example]):
         return {name: torch.cat(collected.pop(name)) for name in layers}
 
     def _find_per_example_layers(self, model: transformers.PreTrainedModel) -> list[torch.nn.Module]:
-        adapter, training = self._spec.adapter, self._spec.training
+        training = self._spec.training
         is_supported = (
-            isinstance(adapter, Lora)
-            and adapter.method != "dora"
-            and not adapter.trainable_token_indices
-            # The head gets chunks of target positions, not one row per example.
-            and not adapter.adapts_head
+            is_plain_lora(self._spec)
+            # A GPU gains far more from `shared_passes`.
+            and not self._is_direct_on_gpu
             and model.config.model_type in _ROW_WISE_MODEL_TYPES
             # In lower precisions, rounding depends too much on the rest of the batch.
             and self.dtype == torch.float32
@@ -269,11 +280,9 @@ class CausalLmModel(TaskModel[Example]):
         linear = [each for each in model.modules() if isinstance(each, torch.nn.Linear)]
         return [each for each in linear if each.weight.requires_grad] if is_supported else []
 
-    def _create_cache(self, frozen_blocks: Sequence[torch.nn.Module]) -> ActivationCache | None:
+    def _create_cache(self, frozen_blocks: int) -> ActivationCache | None:
         """Return a cache for the blocks below the adapter; None if there are none or it is inexact."""
-        cache = ActivationCache(
-            self._model, frozen_blocks, self.device, packs_groups=not self._spec.isolates_patients
-        )
+        cache = ActivationCache(self._model, frozen_blocks, packs_groups=not self._spec.isolates_patients)
         return cache if frozen_blocks and cache.is_exact() else None
 
     def _should_cache(self, examples: Sequence[Example], round_examples: int) -> bool:
@@ -282,7 +291,11 @@ class CausalLmModel(TaskModel[Example]):
         The choice affects rounding, so it must not depend on what the cache holds, or under differential
         privacy on what a record contains.
         """
-        if self._activations is None or round_examples < _MIN_CACHED_EPOCHS * len(examples):
+        if (
+            self._activations is None
+            or self._is_direct_on_gpu
+            or round_examples < _MIN_CACHED_EPOCHS * len(examples)
+        ):
             return False
         if self._spec.isolates_patients:
             tokens = len(examples) * require_language_data(self._spec.data).max_tokens
@@ -290,60 +303,50 @@ class CausalLmModel(TaskModel[Example]):
             tokens = sum(map(self._encoder.count_tokens, examples))
         return self._activations.can_hold(tokens)
 
-    def _score_chunks(
-        self, hidden_NH: Tensor, positions: TargetPositions
-    ) -> Iterator[tuple[slice, Tensor, Tensor]]:
-        """Yield chunks of the positions whose logits take little memory, with their scores and targets."""
-        objective, targets_N = self._objective, upload(positions.targets, self.device)
-        size = LOGITS_CHUNK_SIZES[self.device.type]
-        for start in range(0, len(targets_N), size):
-            chunk = slice(start, start + size)
-            scores = objective.select_logits(self._model.logits(hidden_NH[chunk], objective.scored_tokens))
-            yield chunk, scores, targets_N[chunk]
+    def _look_up_single_states(self, rows: Sequence[Example], batch: PackedBatch) -> LowerStates | None:
+        if self._activations is None or self._training_groups is None:
+            return None
+        return self._activations.look_up(rows, batch, groups={})
 
-    def _score(self, rows: Sequence[Example], indices: Sequence[int]) -> _Scores:
+    def _score(
+        self,
+        rows: Sequence[Example],
+        indices: Sequence[int],
+        cache: ActivationCache | None,
+        options: PassOptions,
+    ) -> _Scores:
         """Evaluate some of the rows in one pass, with the loaded adapter."""
-        batch = Batch.collate(chosen := [rows[index] for index in indices])
-        hidden_BTH = (
-            self._run_decoder(batch) if self._activations is None else self._activations.hidden_states(chosen)
+        padded = Batch.collate(chosen := [rows[index] for index in indices])
+        positions, packed = (
+            self._objective.target_positions(padded),
+            self._model.pack(torch.from_numpy(padded.input_ids)),
         )
-        positions, losses, label_logits = self._objective.target_positions(batch), [], []
-        for _, scores, targets_N in self._score_chunks(_gather(hidden_BTH, positions), positions):
-            losses.append(cross_entropy(scores, targets_N, reduction="none"))
-            if self._objective.scored_tokens is not None:
-                label_logits.append(scores)
+        hidden = self._model.decode(
+            packed, padded.images, cache.look_up(chosen, packed) if cache else None, options
+        )
+        hidden_NH = packed.select(hidden, positions.rows, positions.positions)
+        losses_N, label_logits = self._head.evaluate(hidden_NH, positions, options)
         return _Scores(
             np.array(indices)[positions.rows],
-            torch.cat(losses).double().cpu().numpy(),
-            torch.cat(label_logits).cpu().numpy() if label_logits else None,
+            losses_N.double().cpu().numpy(),
+            None if label_logits is None else label_logits.cpu().numpy(),
         )
 
     def _load(
         self, folder: Path, compute: ComputeOptions
     ) -> tuple[transformers.PreTrainedModel, AttachedAdapter]:
-        model = load_model(
-            folder, self._spec.base_model.precision, compute.device, compute.attn_implementation
-        )
-        if self._spec.training.gradient_checkpointing:
-            model.activation_checkpointing_enable({"use_reentrant": False})
+        precision = self._spec.base_model.precision
+        model = load_model(folder, precision, compute.device, compute.attn_implementation)
         return model, attach(model, self._spec.adapter)
 
-    def _run_decoder(self, batch: Batch) -> Tensor:
-        return self._model.hidden_states(torch.from_numpy(batch.input_ids), batch.images)
-
-    @contextmanager
-    def _without_input_casts(self) -> Iterator[None]:
-        """Keep PEFT from casting a layer's input to float32, only for autocast to cast it back."""
-        # PEFT's `disable_input_dtype_casting` fails on layers without this switch, such as trainable tokens.
-        modules: Iterable[Any] = self.adapter.module.modules() if self._model.uses_autocast else ()
-        layers = [each for each in modules if vars(each).get("cast_input_dtype_enabled")]
-        for layer in layers:
-            layer.cast_input_dtype_enabled = False
-        try:
-            yield
-        finally:
-            for layer in layers:
-                layer.cast_input_dtype_enabled = True
+    def _select_limits(
+        self, model: transformers.PreTrainedModel, folder: Path, compute: ComputeOptions
+    ) -> PassLimits:
+        can_checkpoint = model.supports_gradient_checkpointing and allows_checkpointing(self._spec)
+        if compute.device.type == "cuda":
+            return fit_to_gpu(self._spec, folder, compute, can_checkpoint=can_checkpoint)
+        # Main memory is shared with other processes, and the size of a pass must not vary between runs.
+        return follow_task(self._spec, compute, can_checkpoint=can_checkpoint)
 
 
 @dataclass(frozen=True, eq=False)

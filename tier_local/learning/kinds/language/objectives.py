@@ -72,17 +72,17 @@ class NextTokenObjective:
         """
         return [_append_completion(example, completion) for completion in self._label_token_ids] or [example]
 
+    def count_targets(self, row: Example) -> int:
+        """Return the number of a row's `target_positions`."""
+        return int(np.count_nonzero(row.loss_mask[1:]))
+
     def target_positions(self, batch: Batch) -> TargetPositions:
         """Return a batch's positions whose next token is in the loss mask, with that token as target."""
         rows, positions = np.nonzero(batch.loss_mask[:, 1:])
         return TargetPositions(rows, positions, batch.input_ids[rows, positions + 1])
 
-    def select_logits(self, logits_NV: Tensor) -> Tensor:
-        """Return the `(N, vocabulary)` logits as float32; next-token loss uses the whole vocabulary."""
-        return logits_NV.float()
-
     def adjust(self, scores: Tensor, rows: Sequence[Example], positions: Sequence[int]) -> Tensor:
-        """Add label offsets to the result of `select_logits` in training, given each row and position.
+        """Add label offsets to the logits of the whole vocabulary in training, given each row and position.
 
         Where labels branch, a token gets the joint offset of the labels that it leads to. Along a label's
         tokens, these add up to the label's own offset and a constant.
@@ -116,16 +116,13 @@ class ClassificationObjective(NextTokenObjective):
         super().__init__(label_token_ids=())
         self.scored_tokens = torch.tensor(label_ids_S)
 
+    def count_targets(self, row: Example) -> int:
+        """Return 1."""
+        return 1
+
     def target_positions(self, batch: Batch) -> TargetPositions:
         """Return each row's last position, with its label index as the target."""
         return TargetPositions(np.arange(len(batch.last_positions)), batch.last_positions, batch.strata)
-
-    def select_logits(self, logits_NV: Tensor) -> Tensor:
-        """Reduce `(N, vocabulary)` logits to those of the labels' tokens, `(N, labels)`.
-
-        The result is float64, so that summation order does not matter.
-        """
-        return logits_NV[:, upload(self.scored_tokens, logits_NV.device)].double()
 
     def adjust(self, scores: Tensor, rows: Sequence[Example], positions: Sequence[int]) -> Tensor:
         """Add each row's offsets to its labels' logits."""

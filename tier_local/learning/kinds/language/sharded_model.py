@@ -14,14 +14,18 @@ from transformers import PreTrainedModel
 from tier_local.common.compute import ComputeOptions
 from tier_local.learning.kinds.language.encoding import Example
 from tier_local.learning.kinds.language.model import CausalLmModel
+from tier_local.learning.kinds.language.sizing import PassLimits, follow_task
 from tier_local.learning.models.blocks import get_blocks
-from tier_local.learning.models.language_model import get_decoder
+from tier_local.learning.models.decoder import get_decoder
 from tier_local.learning.training.attached_adapter import AttachedAdapter
 from tier_local.learning.training.task_model import ShardedModel
 
 
 class ShardedCausalLmModel(CausalLmModel, ShardedModel[Example]):
     """One rank's model. The adapter, the embeddings and the LM head are replicated."""
+
+    # FSDP gathers the shards in hooks on the whole decoder.
+    _calls_blocks_directly = False
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
@@ -45,6 +49,10 @@ class ShardedCausalLmModel(CausalLmModel, ShardedModel[Example]):
         adapter.first_block = 0
         self.lowest_block = blocks[0]
         return model, adapter
+
+    def _select_limits(self, model: PreTrainedModel, folder: Path, compute: ComputeOptions) -> PassLimits:
+        # A rank cannot repeat a pass that has run out of memory, so it relies on no estimate.
+        return follow_task(self._spec, compute, can_checkpoint=False)
 
     def run_dummy_pass(self) -> None:
         """Run two tokens through the decoder."""

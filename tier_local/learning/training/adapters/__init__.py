@@ -14,7 +14,7 @@ from transformers import PreTrainedModel
 from contracts.adapter.manifest import FloatArray
 from contracts.task.adapter import Adapter, FullFineTuning, Ia3, Lora, PrefixTuning, PromptTuning, PTuning
 from tier_local.common.errors import InvalidInputError, is_out_of_memory, summarize_error
-from tier_local.learning.models.language_model import ARCHITECTURE_ERRORS, LanguageModel
+from tier_local.learning.models.decoder import ARCHITECTURE_ERRORS, LanguageModel
 from tier_local.learning.training.adapters import full, ia3, lora, virtual_tokens
 from tier_local.learning.training.adapters.peft_adapter import ignore_peft_warnings
 from tier_local.learning.training.attached_adapter import AttachedAdapter

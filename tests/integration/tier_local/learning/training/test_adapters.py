@@ -28,7 +28,8 @@ from tests.support.memory import peak_bytes
 from tests.support.task_specs import document, task_spec
 from tier_local.cli.common import translate_local_errors
 from tier_local.common.errors import InvalidInputError
-from tier_local.learning.models.language_model import LanguageModel, load_model
+from tier_local.learning.models.decoder import LanguageModel
+from tier_local.learning.models.language_model import load_model
 from tier_local.learning.training.adapters import attach, create_initial_adapter
 from tier_local.learning.training.attached_adapter import AttachedAdapter
 

@@ -13,8 +13,8 @@ from tests.support.task_specs import task_spec
 from tier_local.learning.kinds.language.activation_cache import ActivationCache
 from tier_local.learning.kinds.language.encoding import Example
 from tier_local.learning.kinds.language.sizing import estimate_step_cost
-from tier_local.learning.models.blocks import get_blocks
-from tier_local.learning.models.language_model import LanguageModel, load_model
+from tier_local.learning.models.decoder import LanguageModel
+from tier_local.learning.models.language_model import load_model
 from tier_local.learning.models.model_size import estimate_weight_bytes
 from tier_local.learning.training.adapters import attach
 
@@ -100,21 +100,24 @@ def test_split_forward_pass_is_bit_identical_to_the_whole(family: str) -> None:
         hidden = plain.hidden_states(TOKENS_BT)
         assert torch.equal(plain.logits(hidden.flatten(0, 1)).view_as(whole), whole)
         labels_S = torch.tensor([9, 4])
-        torch.testing.assert_close(plain.logits(hidden[0], labels_S)[:, labels_S], whole[0][:, labels_S])
+        torch.testing.assert_close(plain.logits(hidden[0], labels_S), whole[0][:, labels_S])
 
     adapted = attach(model, Lora(method="lora", rank=2, alpha=4, layers_to_transform=(2, 3)))
     language_model = LanguageModel(model, adapted.module)
     language_model.enable_packing()
-    cache = ActivationCache(language_model, list(get_blocks(model))[:2], model.device)
+    cache = ActivationCache(language_model, 2)
     assert cache.is_exact()
     rows = [Example(tokens_T, tokens_T < 0, 0) for tokens_T in TOKENS_BT.int().numpy()]
+    batch = language_model.pack(TOKENS_BT)
     with torch.inference_mode():
         for seed in (1, 2):
             torch.manual_seed(seed)
             for parameter in adapted.parameters.values():
                 parameter.copy_(torch.randn_like(parameter) / 10)
             there = language_model.hidden_states(TOKENS_BT)
-            assert torch.equal(cache.hidden_states(rows), there)
+            assert torch.equal(
+                batch.unpack(language_model.decode(batch, lower=cache.look_up(rows, batch))), there
+            )
             assert not torch.equal(there, hidden)
 
 

@@ -21,11 +21,12 @@ from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.records import Message, Record
 from tier_local.learning.kinds import load_kind
-from tier_local.learning.kinds.language.activation_cache import ActivationCache, group_examples
-from tier_local.learning.kinds.language.encoding import Encoder, Example
+from tier_local.learning.kinds.language.activation_cache import ActivationCache, Groups, group_examples
+from tier_local.learning.kinds.language.encoding import Batch, Encoder, Example
 from tier_local.learning.models import model_cache
-from tier_local.learning.models.blocks import get_blocks
-from tier_local.learning.models.language_model import LanguageModel, load_model
+from tier_local.learning.models.decoder import LanguageModel
+from tier_local.learning.models.language_model import load_model
+from tier_local.learning.models.packing import PackedBatch
 from tier_local.learning.models.tokenizer import load_tokenizer
 from tier_local.learning.tasks.task import Task
 from tier_local.learning.training import adapters
@@ -354,16 +355,21 @@ def test_gradient_from_cached_activations_matches_a_full_pass(
 def make_cache(model: PreTrainedModel, max_bytes: int) -> ActivationCache:
     language_model = LanguageModel(model)
     language_model.enable_packing()
-    return ActivationCache(language_model, list(get_blocks(model))[:2], model.device, max_bytes)
+    return ActivationCache(language_model, 2, max_bytes)
+
+
+def look_up(cache: ActivationCache, rows: list[Example], groups: Groups) -> torch.Tensor:
+    batch = PackedBatch.from_rows(torch.from_numpy(Batch.collate(rows).input_ids))
+    return cache.look_up(rows, batch, groups).hidden_GNH
 
 
 def test_activation_cache_evicts_without_changing_results(folder: Path) -> None:
     examples = make_random_examples(200)
     groups, batch = group_examples(examples), examples[::9]
     large = make_cache(base(folder), 1 << 30)
-    expected_BTH = large.hidden_states(batch, groups)
+    expected_BTH = look_up(large, batch, groups)
     small = make_cache(base(folder), large.size_bytes // 2)
-    assert torch.equal(small.hidden_states(batch, groups), expected_BTH)
+    assert torch.equal(look_up(small, batch, groups), expected_BTH)
     assert 0 < small.size_bytes <= large.size_bytes // 2
 
 
@@ -371,7 +377,7 @@ def test_overflow_in_one_example_does_not_spoil_the_cached_activations_of_others
     model, examples = base(folder), make_random_examples(8)
     model.get_parameter("model.embed_tokens.weight")[4] = torch.inf
     examples[0].input_ids[-1] = 4
-    assert make_cache(model, 1 << 30).hidden_states(examples[1:], group_examples(examples)).isfinite().all()
+    assert look_up(make_cache(model, 1 << 30), examples[1:], group_examples(examples)).isfinite().all()
 
 
 def test_hospital_can_cancel_within_a_batch(folder: Path, spec: TaskSpec) -> None:

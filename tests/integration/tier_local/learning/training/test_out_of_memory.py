@@ -143,6 +143,5 @@ def test_the_activation_cache_is_filled_within_the_budget(
         (row,) = site.model.prepare_training(make_examples([20] * 8), [5], 8)
         losses.append(site.model.backward([row], np.ones(1)))
     torch.testing.assert_close(*losses, rtol=1e-5, atol=0)
-    # The last is the row's own pass, which skips the block.
-    assert small.passes == ([40, 20] if budget == 45 else [160, 80, 40, 20])
+    assert small.passes == ([40] if budget == 45 else [160, 80, 40])
     assert small.learner.get_budget().was_reduced == (budget > 45 and not is_private)

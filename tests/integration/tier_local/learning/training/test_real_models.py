@@ -19,7 +19,8 @@ from tier_local.learning.kinds.language.activation_cache import ActivationCache
 from tier_local.learning.kinds.language.encoding import Encoder
 from tier_local.learning.models import model_cache, model_sources
 from tier_local.learning.models.blocks import get_blocks
-from tier_local.learning.models.language_model import LanguageModel, load_model
+from tier_local.learning.models.decoder import LanguageModel
+from tier_local.learning.models.language_model import load_model
 from tier_local.learning.models.tokenizer import load_tokenizer
 from tier_local.learning.training.adapters import attach, create_initial_adapter
 from tier_local.learning.training.learner import Learner
@@ -73,7 +74,7 @@ def test_model_generates_english_and_learns(tmp_path: Path, source: HubSource) -
     model = load_model(folder, "float32", torch.device("cpu"))
     adapted = attach(model, spec.adapter)
     frozen = list(get_blocks(model))[: adapted.first_block]
-    assert ActivationCache(LanguageModel(model, adapted.module), frozen, model.device).is_exact()
+    assert ActivationCache(LanguageModel(model, adapted.module), len(frozen)).is_exact()
 
 
 def test_hugging_face_model_resolves_to_its_newest_commit(tmp_path: Path) -> None:

@@ -277,7 +277,7 @@ def test_step_memory_is_estimated_in_advance(tmp_path: Path) -> None:
 
     cost = estimate()
     assert cost.min_memory_bytes < cost.memory_bytes < cost.cpu_memory_bytes
-    assert estimate(micro_batch_size=1).memory_bytes == cost.min_memory_bytes
+    assert estimate(micro_batch_size=1, gradient_checkpointing=True).memory_bytes == cost.min_memory_bytes
     assert estimate(batch_size=2 * spec.training.batch_size) == cost._replace(
         core_seconds=2 * cost.core_seconds
     )
