@@ -118,8 +118,8 @@ def find_shortfalls(old: DatasetSize, new: DatasetSize, policy: Policy, spec: Ta
 
 def measure_retained_share(old: Iterable[Record], new_lines: Iterable[bytes]) -> float:
     """Return the share of the old patients that are in the new lines. An unnamed one is known by the row."""
-    patients = {each.patient or each.identity for each in old}
-    lost = patients.difference(each.patient or each.identity for each in map(parse_record, new_lines))
+    patients = {each.owner for each in old}
+    lost = patients.difference(each.owner for each in map(parse_record, new_lines))
     return 1 - len(lost) / max(1, len(patients))
 
 

@@ -643,7 +643,7 @@ class Hospital:
         if file is None:
             folder = self.settings.find_datasets().get(dataset)
             records = list(self._open(folder).read_all()) if folder else []
-            size = len({each.patient or each.identity for each in records})
+            size = len({each.owner for each in records})
             return _Patients({each.patient for each in records if each.patient}, size)
         from tier_local.learning.tasks.check import read_patient_ids
 

@@ -261,10 +261,10 @@ class RecordStore:
 
     def without_used(self, test: SiteDataset, others: Sequence[Record]) -> SiteDataset:
         """Leave out the test patients who are among `others`, or trained or voted in an earlier export."""
-        known = {each.patient or each.identity for each in others}
+        known = {each.owner for each in others}
         with consent.open_ledger(self._site.state_folder) as ledger:
             pairs = zip(test.records, ledger.mark_used(self._scope.spec.digest, test.records), strict=True)
-        is_new = [not is_used and (each.patient or each.identity) not in known for each, is_used in pairs]
+        is_new = [not is_used and each.owner not in known for each, is_used in pairs]
         if used := is_new.count(False):
             self._site.log_locally(f"left out {used} test records whose patients trained or voted")
         return replace(test.filter(is_new), too_long=test.too_long)

@@ -12,7 +12,7 @@ Shapes: N texts, D distinct signatures, S shingles of a text, H hash functions, 
 """
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from itertools import takewhile
 
 import numpy as np
@@ -43,29 +43,31 @@ _OFFSETS_H = _RANDOM.randint(0, 1 << 32, _H, dtype=np.uint32)
 _FACTORS_R = _RANDOM.randint(0, 1 << 63, _R, dtype=np.uint64) | np.uint64(1)
 
 
-def group_near_duplicates(texts: Sequence[str]) -> NDArray[np.int64]:
-    """Cluster near-duplicate texts with MinHash, and return each text's cluster id, int64 `(N,)`.
+class NearDuplicates:
+    """Clusters of near-duplicate texts, found with MinHash. Dates are ignored, and so is the texts' order.
 
-    Dates, and a prefix that nearly all texts share, are ignored. The order of the texts does not matter.
+    Args:
+        texts: They are read once. Only one copy is kept, in UTF-8, because `str` can take twice as much.
     """
-    texts = [_DATE.sub("", text) for text in texts]
-    return _groups(texts, _common_prefix(texts))
+
+    def __init__(self, texts: Iterable[str]) -> None:
+        self._texts = [_DATE.sub("", text).encode() for text in texts]
+        self._prefix = _common_prefix(self._texts)
+
+    def group(self) -> NDArray[np.int64]:
+        """Return each text's cluster id, int64 `(N,)`, ignoring a prefix that nearly all texts share."""
+        return _groups(self._texts, self._prefix)
+
+    def group_including_prefix(self) -> NDArray[np.int64] | None:
+        """Like `group`, but also compare that prefix; None if there is none.
+
+        A long shared prefix may be an instruction, or a form letter that makes the records duplicates. Only
+        the user can tell which, so this result is used for a warning.
+        """
+        return _groups(self._texts, b"") if self._prefix else None
 
 
-def group_including_prefix(texts: Sequence[str]) -> NDArray[np.int64] | None:
-    """Cluster near-duplicate texts with MinHash, also comparing the prefix that nearly all of them share.
-
-    A long shared prefix may be an instruction, or a form letter that makes the records duplicates. Only the
-    user can tell which, so this result is used for a warning.
-
-    Returns:
-        Each text's cluster id, int64 `(N,)`, or None if the texts share no prefix.
-    """
-    texts = [_DATE.sub("", text) for text in texts]
-    return _groups(texts, "") if _common_prefix(texts) else None
-
-
-def _groups(texts: Sequence[str], prefix: str) -> NDArray[np.int64]:
+def _groups(texts: Sequence[bytes], prefix: bytes) -> NDArray[np.int64]:
     minima_NH = np.empty((len(texts), _H), dtype=np.uint32)
     for index, text in enumerate(texts):
         minima_NH[index] = _minhash(_hash_shingles(text.removeprefix(prefix)))
@@ -89,22 +91,22 @@ def _groups(texts: Sequence[str], prefix: str) -> NDArray[np.int64]:
     return roots_D[number_N.ravel()]
 
 
-def _common_prefix(texts: Sequence[str]) -> str:
+def _common_prefix(texts: Sequence[bytes]) -> bytes:
     """Return the prefix that nearly all texts share, by comparing two texts in sorted order."""
     if not texts:
-        return ""
+        return b""
     # Deduplicate first, or a very frequent record would become the prefix and hide its near-duplicates.
     ordered = sorted(set(texts))
     others = int(_PREFIX_OUTLIER_FRACTION * len(ordered))
-    character_pairs = zip(ordered[others], ordered[-1 - others], strict=False)
+    character_pairs = zip(ordered[others].decode(), ordered[-1 - others].decode(), strict=False)
     prefix = "".join(first for first, _ in takewhile(lambda pair: pair[0] == pair[1], character_pairs))
     # Keep its last characters, so that the following text occurs in as many shingles as any other.
-    return prefix[: 1 - _SHINGLE_BYTES]
+    return prefix[: 1 - _SHINGLE_BYTES].encode()
 
 
-def _hash_shingles(text: str) -> NDArray[np.uint32]:
+def _hash_shingles(text: bytes) -> NDArray[np.uint32]:
     """Hash every 8-byte window of the text; return uint32 `(S,)`."""
-    data = text.encode().ljust(_SHINGLE_BYTES)
+    data = text.ljust(_SHINGLE_BYTES)
     # An overlapping view, with one uint64 starting at every byte.
     shingles_S: NDArray[np.uint64] = np.ndarray(
         (len(data) - _SHINGLE_BYTES + 1,), dtype="<u8", buffer=data, strides=(1,)

@@ -104,6 +104,11 @@ class Record:
         # Ignore label and whitespace, so that correcting them does not change a record's identity.
         return json.dumps([(role, content.split()) for role, content in self.parts])
 
+    @property
+    def owner(self) -> bytes:
+        """A short key for the record's patient or, if it names none, for its identity."""
+        return self.patient or hashlib.sha256(self.identity.encode()).digest()
+
     def get_unit_id(self, unit: PrivacyUnit) -> bytes:
         """Return the bytes that all records of one unit of privacy share.
 

@@ -14,7 +14,7 @@ and a patient who is tested at one share is not trained on at any larger one.
 Shapes: N records.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from hashlib import sha256
 
@@ -22,7 +22,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from contracts.task.data import TEST_SHARES
-from tier_local.learning.data.near_duplicates import group_including_prefix, group_near_duplicates
+from tier_local.learning.data.near_duplicates import NearDuplicates
 
 _HELD_OUT_FRACTION = 0.1
 
@@ -48,7 +48,7 @@ class Split:
 
 
 def split_records(
-    texts: Sequence[str], strata_N: NDArray[np.int64], test_share: float = TEST_SHARES[0]
+    texts: Iterable[str], strata_N: NDArray[np.int64], test_share: float = TEST_SHARES[0]
 ) -> Split:
     """Assign the records to the three parts, deterministically by a hash of their text.
 
@@ -60,15 +60,21 @@ def split_records(
         strata_N: The index of each record's stratum, a subset that is evaluated separately, such as a label.
         test_share: The task's `data.test_share`.
     """
-    # Ignore case and whitespace.
-    texts = [" ".join(text.casefold().split()) for text in texts]
-    hash_N = np.array([_hash_to_unit_interval(text) for text in texts])
-    groups, group_N = np.unique(group_near_duplicates(texts), return_inverse=True)
+    hashes = []
+
+    def hash_texts() -> Iterator[str]:
+        for text in map(normalize_text, texts):
+            hashes.append(_hash_to_unit_interval(text))
+            yield text
+
+    duplicates = NearDuplicates(hash_texts())
+    hash_N = np.array(hashes)
+    groups, group_N = np.unique(duplicates.group(), return_inverse=True)
     highest = np.zeros(len(groups))
     np.maximum.at(highest, group_N, hash_N)
     is_kept_N = (hash_N < _HELD_OUT_FRACTION) & (highest[group_N] >= _HELD_OUT_FRACTION + test_share)
     is_held_out_N, is_test_N = _assign_groups(highest, group_N, strata_N, test_share)
-    with_prefix_N = group_including_prefix(texts)
+    with_prefix_N = duplicates.group_including_prefix()
     leaks = 0 if with_prefix_N is None else _count_shared(with_prefix_N, is_held_out_N, is_test_N)
     return Split(
         is_held_out_N,
@@ -80,7 +86,7 @@ def split_records(
 
 def split_patients(
     patients: Sequence[str],
-    texts: Sequence[str],
+    texts: Iterable[str],
     strata_N: NDArray[np.int64],
     test_share: float = TEST_SHARES[0],
 ) -> Split:
@@ -96,16 +102,21 @@ def split_patients(
     """
     hashes, group_N = np.unique([_hash_to_unit_interval(each) for each in patients], return_inverse=True)
     is_held_out_N, is_test_N = _assign_groups(hashes, group_N, strata_N, test_share)
-    cluster_N = group_near_duplicates([" ".join(text.casefold().split()) for text in texts])
+    cluster_N = NearDuplicates(map(normalize_text, texts)).group()
     return Split(
         is_held_out_N, is_test_N, shared_between_patients=_count_shared(cluster_N, is_held_out_N, is_test_N)
     )
 
 
-def split_independently(units: Sequence[str], test_share: float = TEST_SHARES[0]) -> Split:
+def split_independently(units: Iterable[str], test_share: float = TEST_SHARES[0]) -> Split:
     """Split by each record's patient or text alone, so that no patient can move another."""
     hashes_N = np.array([_hash_to_unit_interval(each) for each in units])
     return Split(*_assign_by_hash(hashes_N, test_share))
+
+
+def normalize_text(text: str) -> str:
+    """Return a text as a split compares it, without regard to case and whitespace."""
+    return " ".join(text.casefold().split())
 
 
 def _assign_by_hash(

@@ -8,9 +8,10 @@ from functools import partial
 
 import numpy as np
 import pytest
+from numpy.typing import NDArray
 
 from tests.support.task_specs import task_spec, to_tabular
-from tier_local.learning.data.near_duplicates import group_near_duplicates
+from tier_local.learning.data.near_duplicates import NearDuplicates
 from tier_local.learning.data.records import HELDOUT_FILE, TEST_FILE
 from tier_local.learning.data.split import split_independently, split_patients, split_records
 from tier_local.learning.tasks.check import CheckResult, split_lines
@@ -19,6 +20,10 @@ from tier_local.learning.tasks.check_report import format_check_report
 WORDS = [
     "".join(random.Random(number).choices("abcdefghilmnoprstu", k=3 + number % 8)) for number in range(5000)
 ]
+
+
+def group_near_duplicates(texts: list[str]) -> NDArray[np.int64]:
+    return NearDuplicates(texts).group()
 
 
 def make_texts(count: int, seed: int = 1, words: int = 30) -> list[str]:
