@@ -21,6 +21,7 @@ from deploy.consortium.partition import DataFolders, Partitioner, find_hospitals
 from deploy.consortium.poison import POISONING_BACKEND
 from tier_local.common.errors import InvalidInputError
 from tier_local.common.files import make_output_folder
+from tier_local.common.parallel import count_cores
 from tier_local.learning.data.mapping import TomlSource
 from tier_local.learning.data.records import TEST_FILE, TRAINING_FILE
 from tier_local.learning.data.tables import DataSource
@@ -29,7 +30,7 @@ from tier_local.learning.run import HOSPITALS_FOLDER, RoundSummary, Run
 from tier_local.learning.tasks.check import CheckResult
 from tier_local.learning.tasks.task import Task
 from tier_local.runners.in_process import build_site_file
-from tier_local.runners.site_pool import count_cores, plan_workers, preload_workers
+from tier_local.runners.site_pool import plan_workers, preload_workers
 from tier_local.site.checkpoints import delete_checkpoints
 from tier_local.site.policy.budgets import find_exceeded_daily_limit
 from tier_local.site.policy.resources import VISIBLE_GPUS

@@ -64,7 +64,7 @@ def test_a_planted_fault_fails_its_precision_and_the_command(
     monkeypatch.setattr(DirectLanguageModel, "decode", run_faulty)
     # The fault exists only in this process, and the device and one precision are enough.
     monkeypatch.setattr("tier_local.hospital.doctor.run_in_sandbox", lambda _, start, *__: islice(start(), 2))
-    monkeypatch.setattr("tier_local.runners.site_pool.count_cores", lambda: 1)
+    monkeypatch.setattr("tier_local.common.parallel.count_cores", lambda: 1)
     options = [f"--model={model}", f"--model-cache={tmp_path / 'cache'}", f"--out={tmp_path / 'report.md'}"]
     assert CliRunner().invoke(app, ["gpu-check", *options]).exit_code != 0
     report = (tmp_path / "report.md").read_text()

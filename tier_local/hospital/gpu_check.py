@@ -63,8 +63,8 @@ def gpu_check(
 
 def _run_checks(model: str, device: str, model_cache: Path) -> Iterator[Check]:
     from tier_local.common.devices import select_device
+    from tier_local.common.parallel import count_cores
     from tier_local.hospital.doctor import run_in_sandbox
-    from tier_local.runners.site_pool import count_cores
     from tier_local.site.gpu_trial import build_task
     from tier_local.site.settings import SiteFile
 

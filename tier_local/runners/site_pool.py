@@ -26,6 +26,7 @@ from collegium.common.system.processes import die_with_parent, kill_group
 from tier_local.common.compile_cache import IN_PROCESS_COMPILATION
 from tier_local.common.devices import count_gpus
 from tier_local.common.errors import PROCESS_KILLED_MESSAGE, JobFailedError
+from tier_local.common.parallel import count_cores
 from tier_local.common.report import Progress
 from tier_local.messages import Meta
 from tier_local.nvflare.runners.environment import SITE_ENVIRONMENT
@@ -45,12 +46,6 @@ _ALLOCATOR_OVERHEAD = 1.25
 _EXIT_TIMEOUT_S = 10.0
 _DEADLINE_GRACE_S = 60.0
 """A worker checks the deadline itself, but only between two steps."""
-
-
-def count_cores() -> int:
-    """Count the cores that this process may use. As for `nproc`, `OMP_NUM_THREADS` can lower the number."""
-    cores, limit = len(os.sched_getaffinity(0)), os.environ.get("OMP_NUM_THREADS", "")
-    return min(cores, int(limit) or cores) if limit.isdecimal() else cores
 
 
 def plan_workers(

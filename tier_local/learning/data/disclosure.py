@@ -9,6 +9,7 @@ from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable
 from typing import Generic, TypeVar
 
+from contracts.task.privacy import PrivacyUnit
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.identifiers import match_patterns
 
@@ -69,6 +70,12 @@ def sum_records(records: Counter[Hashable]) -> int:
     """Add up each patient's records, within the contribution limit. Too few patients count once each."""
     limit = max(1, int(find_contribution_limit(records.values())))
     return sum(min(count, limit) for count in records.values())
+
+
+def require_small_delta(delta: float, units: int, unit: PrivacyUnit) -> None:
+    """Raise `InvalidInputError` if a task with this δ could publish one of so many patients or records."""
+    if delta * units >= 1:
+        raise InvalidInputError(f"with {units} {unit}s, δ must be well below {1 / units:.0e}; pass --delta")
 
 
 def require_enough_patients(patients: int, rejected: Counter[str]) -> None:

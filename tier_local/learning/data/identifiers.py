@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
 
 from tier_local.common.errors import InvalidInputError
+from tier_local.common.parallel import map_in_forks
 
 Detector = Callable[[str], set[str]]
 """Returns the kinds of identifier in a text."""
@@ -74,8 +75,13 @@ def load_detector(spacy_model: str | None, progress: Callable[[str], None] = lam
 
 def count_identifiers(lines: Iterable[bytes], detect: Detector = match_patterns) -> dict[str, int]:
     """Count the records, given as JSON lines, that contain each kind of identifier."""
-    texts = (" ".join(_iter_texts(json.loads(line))) for line in lines)
-    return dict(Counter(kind for text in texts for kind in sorted(detect(text))).most_common())
+
+    def search(line: bytes) -> list[str]:
+        return sorted(detect(" ".join(_iter_texts(json.loads(line)))))
+
+    # Presidio's detector counts its progress, and would need its model's memory in every process.
+    found = map_in_forks(search, lines) if detect is match_patterns else map(search, lines)
+    return dict(Counter(itertools.chain.from_iterable(found)).most_common())
 
 
 def _iter_texts(value: object) -> Iterator[str]:

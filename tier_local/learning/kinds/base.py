@@ -19,6 +19,7 @@ from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.data import Data
 from contracts.task.defaults import DraftSettings, get_setting
+from contracts.task.privacy import DEFAULT_DELTA
 from contracts.validation.statistics import MetricSums
 from tier_local.common.errors import InvalidInputError, is_out_of_memory, redact_error
 from tier_local.common.parallel import map_in_threads
@@ -215,6 +216,7 @@ class DraftRequest:
         dictionary: The keys of the data dictionary that the user has chosen, by column.
         subgroups: The user's entries of `data.subgroups`. An empty one gets the sample's categories.
         earlier_task: The task whose model is continued, if it is known.
+        delta: The δ of a private task.
     """
 
     settings: DraftSettings
@@ -230,6 +232,7 @@ class DraftRequest:
     dictionary: Mapping[str, dict[str, Any]] = field(default_factory=dict)
     subgroups: Mapping[str, dict[str, Any]] = field(default_factory=dict)
     earlier_task: TaskSpec | None = None
+    delta: float = DEFAULT_DELTA
 
     @property
     def has_own_trainer(self) -> bool:

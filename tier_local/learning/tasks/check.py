@@ -20,6 +20,7 @@ import numpy as np
 from collegium.common.cli.output import print_status
 from collegium.common.system.files import atomic_writer
 from contracts.task.data import Data, get_strata, predicts_risk
+from contracts.task.privacy import PrivacyUnit
 from tier_local.common.errors import InvalidInputError, explain_os_error
 from tier_local.common.files import make_output_folder
 from tier_local.learning.data.cells import parse_patient
@@ -40,10 +41,17 @@ from tier_local.learning.data.records import (
 )
 from tier_local.learning.data.rejected import RejectedCounts
 from tier_local.learning.data.row_files import RowFile
-from tier_local.learning.data.split import Split, split_independently, split_patients, split_records
+from tier_local.learning.data.split import (
+    Split,
+    normalize_text,
+    split_independently,
+    split_patients,
+    split_records,
+)
 from tier_local.learning.data.tables import DataSource, PooledTable, open_tables
 from tier_local.learning.kinds.base import AnyKind, review_tokens
 from tier_local.learning.tasks.check_report import format_check_report
+from tier_local.learning.tasks.row_check import RejectedRow, check_rows, count_units
 
 _MAX_LOCATIONS = 5
 _MIN_DISTINCT = 0.8
@@ -210,33 +218,26 @@ def check_data(
     """
     check = DictionaryCheck(kind.data, mapping.rules)
     result = CheckResult(kind.data, _detect_layouts(kind, open_tables(data), columns or {}, mapping))
-    reader, bins = RecordReader(kind.data), kind.list_bins()
-    rows = (
-        (file, layout, row) for file, layout in result.layouts.items() for row in check.read(file, layout)
-    )
+    bins, limit = kind.list_bins(), kind.data.max_tokens
     unusable, inspections = defaultdict[RowFile, dict[int, str]](dict), []
-    for done, (file, layout, row) in enumerate(rows, 1):
+    for done, (file, row, checked) in enumerate(check_rows(kind, result.layouts, check), 1):
         if done % _PROGRESS_RECORDS == 0:
             progress(done)
-        try:
-            line, patient = kind.parse_row(layout, row.require_fields())
-            found = kind.inspect(record := reader.record(line))
-            if found.tokens and (limit := kind.data.max_tokens):
-                result.lengths.append(found.tokens)
-                if found.is_skipped:
-                    raise InvalidRecordError("the record", f"longer than max_tokens ({limit})")
-                result.truncated += found.tokens > limit and not found.is_split
-                result.windowed += found.is_split
-        except (InvalidRecordError, InvalidInputError) as reason:
+        if isinstance(checked, RejectedRow):
             name = f"{file.path.name} " if len(result.layouts) > 1 else ""
-            result.rejected.setdefault(str(reason), Rejections()).add(f"{name}{file.unit} {row.number}")
+            result.rejected.setdefault(checked.reason, Rejections()).add(f"{name}{file.unit} {row.number}")
+            result.lengths += [checked.tokens] if checked.tokens else []
             unusable[file][row.number] = sha256(ascii(row.fields).encode()).hexdigest()
             continue
-        result.lines.append(line)
-        inspections.append(found)
-        result.strata.append(record.stratum)
-        if patient is not None:
-            result.patients.append(patient)
+        inspections.append(found := checked.inspection)
+        if found.tokens and limit:
+            result.lengths.append(found.tokens)
+            result.truncated += found.tokens > limit and not found.is_split
+            result.windowed += found.is_split
+        result.lines.append(checked.line)
+        result.strata.append(checked.stratum)
+        if checked.patient is not None:
+            result.patients.append(checked.patient)
         if isinstance(file, PooledTable):
             result.sites.append(file.sites[row.number])
         for feature, index in found.bins.items():
@@ -248,6 +249,22 @@ def check_data(
         raise InvalidInputError(f"no record is usable\n{result}")
     result.excluded = _count_by_site(result, unusable)
     return result
+
+
+def survey_data(
+    kind: AnyKind, data: DataSource, columns: Mapping[str, str]
+) -> tuple[int, PrivacyUnit, list[str]]:
+    """Return the number and the kind of the units of `count_units`, and what contradicts the dictionary.
+
+    Unlike `check_data`, this encodes only a sample. Raises `InvalidInputError` as that does.
+    """
+    check, files = DictionaryCheck(kind.data, {}), open_tables(data)
+    count, unit = count_units(kind, _detect_layouts(kind, files, columns, NO_MAPPING), check)
+    if not count:
+        # The full check explains why.
+        checked = check_data(kind, files, columns, on_contradictions=lambda _: None)
+        count = len(set(checked.patients)) or len(checked.lines)
+    return count, unit, check.review()[0]
 
 
 def read_patient_ids(section: Data, data: DataSource) -> tuple[set[str], int]:
@@ -419,13 +436,13 @@ def split_lines(
         raise InvalidInputError(
             "many records are identical; remove the copies, or tell them apart with --column patient=NAME"
         )
-    texts, strata_N = list(map(record_text, checked.lines)), np.array(checked.strata, dtype=np.int64)
+    texts, strata_N = map(record_text, checked.lines), np.array(checked.strata, dtype=np.int64)
     if predicts_risk(checked.data):
         # Moving a rare event into the held-out part would inflate the prevalence that recalibration fits.
         strata_N = np.zeros_like(strata_N)
     share = checked.data.test_share
     if isolates_patients:
-        units = checked.patients or [" ".join(each.casefold().split()) for each in texts]
+        units = checked.patients or map(normalize_text, texts)
         split = split_independently(units, share)
     elif checked.patients:
         split = split_patients(checked.patients, texts, strata_N, share)

@@ -47,6 +47,7 @@ from tier_local.common.errors import InputErrors, InvalidInputError, as_invalid_
 from tier_local.common.files import DEFAULT_CACHE
 from tier_local.extras.flockit import FlockitConfig
 from tier_local.learning.data.cells import match_label, parse_category
+from tier_local.learning.data.disclosure import require_small_delta
 from tier_local.learning.data.identifiers import count_identifiers
 from tier_local.learning.data.layout import SITE_COLUMNS, Header
 from tier_local.learning.data.mapping import TomlSource, load_tables
@@ -60,7 +61,7 @@ from tier_local.learning.models.model_size import build_empty_model, get_context
 from tier_local.learning.plugins.authoring import build_wheel
 from tier_local.learning.plugins.scripts import SCRIPT_TRAINER
 from tier_local.learning.plugins.store import Plugin, install_plugin, read_wheel
-from tier_local.learning.tasks.check import check_data
+from tier_local.learning.tasks.check import survey_data
 from tier_local.learning.tasks.probes import store_probes
 from tier_local.learning.tasks.task import Task
 from tier_local.learning.training.saved_adapter import SavedAdapter
@@ -270,6 +271,7 @@ def draft(
         dictionary=entries,
         subgroups=groups,
         earlier_task=start.task if start else None,
+        delta=delta or DEFAULT_DELTA,
     )
     with as_invalid_input(ProtocolError):
         if installed:
@@ -582,15 +584,10 @@ def _add_privacy(
 ) -> dict[str, Any]:
     """Add a guarantee, and drop the suggestions for which a private task has its own recommendations."""
     kind = (task := Task(settings, cache)).load_kind()
-    contradictions: list[str] = []
-    checked = check_data(kind, files, task.columns, on_contradictions=contradictions.extend)
+    units, unit, contradictions = survey_data(kind, files, task.columns)
     for each in contradictions:
         warn(f"warning: registration would refuse this data: {each}")
-    unit, units = "patient", len(set(checked.patients))
-    if not units:
-        unit, units = "record", len(checked.lines)
-    if (delta or DEFAULT_DELTA) * units >= 1:
-        raise InvalidInputError(f"with {units} {unit}s, δ must be well below {1 / units:.0e}; pass --delta")
+    require_small_delta(delta or DEFAULT_DELTA, units, unit)
     changes = {
         "hospital_size": units,
         "privacy": {"epsilon": epsilon, "delta": delta, "unit": unit},

@@ -20,12 +20,14 @@ from contracts.spec_model import SpecModel
 from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData, get_json_schema
 from contracts.task.defaults import DraftSettings, get_setting, merge_settings
 from contracts.task.images import MAX_IMAGE_SIZE, ImageSettings
+from contracts.task.privacy import PrivacyUnit
 from tier_local.common.errors import InputErrors, InvalidInputError
 from tier_local.learning.data.cells import merge_spellings, normalize_label
 from tier_local.learning.data.disclosure import (
     MIN_PATIENTS,
     Tally,
     require_enough_patients,
+    require_small_delta,
     sum_records,
 )
 from tier_local.learning.data.identifier_columns import require_known_patients
@@ -245,6 +247,10 @@ def require_data(request: DraftRequest) -> None:
     if layouts:
         with errors.collect():
             require_enough_patients(len(stats.records), rejected)
+    if request.is_private:
+        with errors.collect():
+            unit: PrivacyUnit = "patient" if "patient" in stats.roles else "record"
+            require_small_delta(request.delta, len(stats.records), unit)
     if stats.records and "image" in stats.roles:
         with errors.collect():
             next(_decode_images(stats))

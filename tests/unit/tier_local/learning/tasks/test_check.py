@@ -209,3 +209,15 @@ def test_a_sites_test_file_is_not_converted_again(tmp_path: Path) -> None:
             load_records(kind, file, columns)
         file.with_name("heldout.jsonl").touch()
         assert load_records(kind, file, columns) == list(read_records(file, CHOICES))
+
+
+def test_several_cores_give_the_same_result_as_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    lines = [qa_line(f"Why on 1.2.{1000 + number}?") for number in range(1100)]
+    (file := tmp_path / "records").write_text("\n".join([*lines, *ODD, "not JSON", *lines[:50]]))
+    kind, results = FixedLayoutKind(CHAT, make_tokenizer(PICKY)), []
+    for cores in (1, 3):
+        monkeypatch.setattr("tier_local.common.parallel.count_cores", lambda cores=cores: cores)
+        results.append((checked := check_data(kind, file), checked.summarize()))
+    assert results[0] == results[1]
+    assert len(checked.rejected) > 5
+    assert results[0][1]["identifiers"]

@@ -20,6 +20,8 @@ from deploy.demo import random_llama
 from tests.support.chat_tokenizer import COMPLETION_DEPENDENT_PREFIX, make_tokenizer
 from tests.support.kind_data import make_table
 from tier_local.common.errors import InvalidInputError
+from tier_local.learning.data.records import Record
+from tier_local.learning.kinds.language.encoding import Encoder, Example
 from tier_local.learning.kinds.language.sizing import StepCost, estimate_step_cost
 from tier_local.learning.models.auto_class import resolve_auto_class
 from tier_local.learning.models.model_size import count_parameters, recommend_learning_rate, select_preset
@@ -282,3 +284,45 @@ def test_step_memory_is_estimated_in_advance(tmp_path: Path) -> None:
         core_seconds=2 * cost.core_seconds
     )
     assert estimate(gradient_checkpointing=True).memory_bytes < cost.memory_bytes
+
+
+@pytest.fixture
+def tokenized(monkeypatch: pytest.MonkeyPatch) -> list[Record]:
+    """Receives every record that is tokenized."""
+    encode, records = Encoder.encode_untruncated, list[Record]()
+
+    def note(encoder: Encoder, record: Record) -> Example:
+        records.append(record)
+        return encode(encoder, record)
+
+    monkeypatch.setattr(Encoder, "encode_untruncated", note)
+    monkeypatch.setattr("tier_local.common.parallel.count_cores", lambda: 1)
+    return records
+
+
+def draft_privately(folder: Path, patients: int, **options: Any) -> Task:
+    """Draft from two notes for each patient. Those of a fifth of the patients are too long."""
+    random_llama.write(folder / "model")
+    rows = [
+        {"patient_id": number, "text": f"Visit {visit} of {number}." * (1 if number % 5 else 10)}
+        for visit in range(2)
+        for number in range(patients)
+    ]
+    options["options"] = {"max_tokens": 32, "too_long": "skip"}
+    return collegium.draft(rows, folder / "model", model_cache=folder, warn=lambda _: None, **options)
+
+
+@pytest.mark.parametrize(("patients", "usable"), [(100, 80), (5000, 4000)])
+def test_a_private_draft_counts_its_patients_from_a_sample(
+    tmp_path: Path, tokenized: list[Record], patients: int, usable: int
+) -> None:
+    assert draft_privately(tmp_path, patients).settings["hospital_size"] == usable
+    assert len(tokenized) < 4000
+
+
+def test_too_large_a_delta_is_refused_before_a_record_is_tokenized(
+    tmp_path: Path, tokenized: list[Record]
+) -> None:
+    with pytest.raises(InvalidInputError, match="--delta"):
+        draft_privately(tmp_path, 1000, delta=1e-3)
+    assert not tokenized
