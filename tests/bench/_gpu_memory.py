@@ -35,6 +35,7 @@ from tier_local.learning.kinds.language.encoding import Example
 from tier_local.learning.models.language_model import load_model
 from tier_local.learning.models.tokenizer import load_tokenizer
 from tier_local.learning.training.learner import Learner
+from tier_local.learning.training.token_budget import DEFAULT_MICRO_BATCH_TOKENS
 from tier_local.site.doctor import check_task
 
 _GPU = torch.device("cuda:0")
@@ -145,12 +146,16 @@ def measure_step(step: Step) -> StepResult:
             syncs[done] = simulated_cuda.take_counts().syncs.total()
 
     with _hollow_model(step) as folder:
-        # The trial of packing needs real values.
+        # The comparison with the plain path needs real values.
         with (
             without_arithmetic(),
-            patch("tier_local.learning.models.packing.supports_packing", return_value=True),
+            patch("tier_local.learning.kinds.language.trials.require_close"),
         ):
-            learner = Learner(kind := load_kind(spec.data, folder), spec, ComputeOptions(_GPU, 1))
+            # The passes for which the estimate is made, although this GPU has room for larger ones.
+            compute = ComputeOptions(_GPU, 1, micro_batch_tokens=DEFAULT_MICRO_BATCH_TOKENS)
+            learner = Learner(kind := load_kind(spec.data, folder), spec, compute)
+            if step.gradient_checkpointing:
+                learner.get_budget().max_stored_tokens = 0
             parameters = learner.model.adapter.parameters
             parent = {name: np.zeros(each.shape, np.float32) for name, each in parameters.items()}
             gc.collect()

@@ -7,8 +7,9 @@ import pytest
 import torch
 
 from tests.bench._gpu_memory import Step, measure_doctor_and_round, measure_step
-from tests.support import simulated_cuda
+from tests.support import model_families, simulated_cuda
 from tests.support.chat_task import ChatTask, build_chat_task
+from tests.support.model_families import flatten, make_examples, measure_error, save_family
 from tests.support.task_specs import changed
 from tests.support.workers import assert_close, ignore
 from tier_local.common.compute import ComputeOptions
@@ -58,6 +59,33 @@ def test_a_smaller_gpu_computes_the_same_gradient(chat: ChatTask) -> None:
         actual = learner.compute_gradient(adapter, EXAMPLES, range(6), ignore)
     assert learner.get_budget().was_reduced
     assert_close(actual.tensors, expected.tensors, None, 1e-4)
+
+
+@pytest.mark.simulated_gpu
+@pytest.mark.parametrize("is_private", [False, True])
+def test_a_site_fits_its_passes_and_checkpoints_only_if_it_must(
+    chat: ChatTask, is_private: bool, tmp_path
+) -> None:
+    task, examples = save_family(chat, "llama", tmp_path), make_examples([160] * 24)
+    sizes, checkpoints, gradients = [], [], []
+    for free_bytes in (1 << 30, 16 << 20, 4 << 20):
+        gc.collect()
+        limit_bytes = torch.cuda.memory_allocated() + free_bytes
+        torch.cuda.set_per_process_memory_fraction(limit_bytes / torch.cuda.mem_get_info()[1])
+        learner = model_families.load_learner(task, "cuda:0", "bfloat16", is_private=is_private)
+        adapter, budget = learner.model.adapter.extract(), learner.get_budget()
+        if is_private:
+            result = learner.sum_clipped_gradients(adapter, examples, [[at] for at in range(24)], ignore)
+        else:
+            result = learner.compute_gradient(adapter, examples, range(24), ignore)
+        assert not budget.was_reduced
+        sizes.append(budget.max_tokens)
+        checkpoints.append(budget.needs_checkpointing(budget.max_tokens))
+        gradients.append(flatten(result.tensors))
+        del learner
+    assert sizes[0] == 16_384 > sizes[1] > sizes[2]
+    assert checkpoints == [False, False, True]
+    assert all(measure_error(each, gradients[0]) < 0.05 for each in gradients)
 
 
 @pytest.mark.parametrize("precision", ["float32", "bfloat16"])

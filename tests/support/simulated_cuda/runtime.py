@@ -231,11 +231,9 @@ def _add_variable_length_attention(torch: Any) -> None:
         window = None if window_size_left is None else window_size_left + 1
         return attend(query, key, value, offsets, max_length, scale, window), *[torch.empty(0)] * 4
 
-    def efficient(
-        query, key, value, _bias, offsets, _keys, max_length, *_, scale=None, window_size=None, **__
-    ):
+    def efficient(query, key, value, _bias, offsets, _keys, max_length, *_, scale=None):
         assert query.shape == key.shape
-        output = attend(query[0], key[0], value[0], offsets, max_length, scale, window_size)
+        output = attend(query[0], key[0], value[0], offsets, max_length, scale, None)
         return output[None], *[torch.empty(0)] * 3, max_length, max_length
 
     with warnings.catch_warnings(action="ignore"):

@@ -59,7 +59,9 @@ class Sequences:
         max_length = max(max_length, *batch.lengths)
         if kernel == "per-sequence" or batch.attends is not None or len(batch.tokens) > 1:
             return cls("per-sequence", batch.lengths, None, max_length)
-        offsets = np.fromiter(accumulate(batch.lengths, initial=0), np.int32)
+        # Empty sequences keep the shapes of compiled code fixed, and only the flash kernel is compiled.
+        lengths = batch.lengths if kernel == "flash" else filter(None, batch.lengths)
+        offsets = np.fromiter(accumulate(lengths, initial=0), np.int32)
         return cls(kernel, batch.lengths, upload(offsets, batch.tokens.device), max_length)
 
 
@@ -87,7 +89,9 @@ def attend(
     **_: Any,
 ) -> tuple[Tensor, None]:
     """Compute attention with the signature of Transformers' `AttentionInterface`; return `(G, N, A, D)`."""
-    if sequences.kernel == "per-sequence":
+    # The memory-efficient kernel's backward pass is not given the window.
+    is_windowed = sliding_window is not None and sliding_window < sequences.max_length
+    if sequences.kernel == "per-sequence" or (sequences.kernel == "memory-efficient" and is_windowed):
         parts = (
             each.split_with_sizes(sequences.lengths, dim=2) for each in (query_GAND, key_GAND, value_GAND)
         )
@@ -121,7 +125,6 @@ def attend(
         _CAUSAL_FROM_TOP_LEFT,
         torch.is_grad_enabled(),
         scale=scaling,
-        window_size=sliding_window,
     )
     return output_GNAD, None
 

@@ -73,3 +73,24 @@ def test_other_errors_and_fixed_budgets_get_no_retry(is_fixed: bool, error: type
     with pytest.raises(error):
         list(TokenBudget(100, is_fixed).map(work, LENGTHS))
     assert len(tried) == 1
+
+
+def test_without_padding_a_pass_is_filled_with_real_tokens() -> None:
+    assert TokenBudget(100, is_padded=False).split([60, 20, 20, 1]) == [slice(0, 3), slice(3, 4)]
+
+
+@pytest.mark.parametrize("max_stored_tokens", [1000, None])
+def test_a_row_that_does_not_fit_is_checkpointed_if_the_model_can(max_stored_tokens: int | None) -> None:
+    budget = TokenBudget(100, max_stored_tokens=max_stored_tokens)
+
+    def backward(_rows: slice) -> str:
+        if not budget.needs_checkpointing(80):
+            raise MemoryError
+        return "done"
+
+    if max_stored_tokens is None:
+        with pytest.raises(MemoryError):
+            budget.accumulate(backward, [80], None, lambda: None)
+    else:
+        assert budget.accumulate(backward, [80], None, lambda: None) == ["done"]
+        assert not budget.needs_checkpointing(30)
