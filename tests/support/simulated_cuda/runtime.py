@@ -233,6 +233,7 @@ def _add_variable_length_attention(torch: Any) -> None:
 
     def efficient(query, key, value, _bias, offsets, _keys, max_length, *_, scale=None):
         assert query.shape == key.shape
+        assert max_length <= query.shape[1]
         output = attend(query[0], key[0], value[0], offsets, max_length, scale, None)
         return output[None], *[torch.empty(0)] * 3, max_length, max_length
 

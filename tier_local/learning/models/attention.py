@@ -104,7 +104,9 @@ def attend(
 
     # The kernels are called directly: `torch.nn.attention.varlen` offers only the first, and wraps it in an
     # operator written in Python, which costs host time in every block.
-    layout = sequences.offsets, sequences.offsets, sequences.max_length, sequences.max_length
+    # The backward pass of the memory-efficient one refuses a limit beyond the pack's length.
+    longest = sequences.max_length if sequences.kernel == "flash" else max(sequences.lengths)
+    layout = sequences.offsets, sequences.offsets, longest, longest
     if sequences.kernel == "flash":
         inputs_NAD = (
             each[0].transpose(0, 1).to(value_GAND.dtype) for each in (query_GAND, key_GAND, value_GAND)

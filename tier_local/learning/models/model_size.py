@@ -33,8 +33,8 @@ _SMALL_LLAMA_RATE = 2e-3
 """Measured with SmolLM2-135M. It does not carry over to other architectures: Pythia-70M is unstable at it."""
 _NF4_BYTES = 0.52
 """Per weight, including the scales."""
-_NORM_BYTES = 8
-"""Per hidden unit: each of a block's two normalizations keeps its input in float32."""
+_NORM_BYTES = 4
+"""A normalization keeps its input in float32."""
 _EXPERT_COPIES = 4
 """Further copies of a token's hidden state for each expert that it visits."""
 _UNFUSED_COPIES = 4
@@ -107,11 +107,25 @@ def estimate_block_bytes(model: Any, length: int, number_bytes: int) -> int:
         width += _UNFUSED_COPIES * max(map(max, shapes))
     elif text.model_type == "gpt_oss":
         width += _UNFUSED_COPIES * per_token * text.intermediate_size
-    total = number_bytes * width + _NORM_BYTES * text.hidden_size
+    total = number_bytes * width + _NORM_BYTES * _count_normalized_units(blocks[0], text)
     if text._attn_implementation == "eager":
-        # The attention weights, before and after their conversion from float32.
-        total += getattr(text, "num_attention_heads", 0) * length * (4 + number_bytes)
+        # The attention weights, before and after their conversion from float32, and any capped scores.
+        copies = 2 if getattr(text, "attn_logit_softcapping", None) else 1
+        total += getattr(text, "num_attention_heads", 0) * length * (4 + copies * number_bytes)
     return round(float(total))
+
+
+def _count_normalized_units(block: Any, text: Any) -> int:
+    """Count the values per token that a block normalizes. Gemma and Qwen 3 have more than the usual two."""
+    heads = {"q_norm": "num_attention_heads", "k_norm": "num_key_value_heads"}
+    units = 0
+    for name, layer in block.named_modules():
+        if type(layer).__name__.endswith("Norm") and getattr(layer, "weight", None) is not None:
+            is_per_head = len(layer.weight) == getattr(text, "head_dim", None)
+            units += len(layer.weight) * (
+                getattr(text, heads.get(name.rpartition(".")[2], ""), 1) if is_per_head else 1
+            )
+    return max(units, 2 * int(text.hidden_size))
 
 
 def count_idle_parameters(model: Any) -> int:

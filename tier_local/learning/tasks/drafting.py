@@ -57,6 +57,8 @@ from tier_local.learning.kinds.base import DraftRequest
 from tier_local.learning.kinds.fields import TARGET_ROLES
 from tier_local.learning.kinds.registry import DEFAULT_KIND, import_kind, load_drafter
 from tier_local.learning.models import model_cache as models
+from tier_local.learning.models.auto_class import load_config
+from tier_local.learning.models.float16 import require_no_overflow
 from tier_local.learning.models.model_size import build_empty_model, get_context_length
 from tier_local.learning.plugins.authoring import build_wheel
 from tier_local.learning.plugins.scripts import SCRIPT_TRAINER
@@ -314,6 +316,8 @@ def draft(
         task = Task((parsed := Draft.parse(settings)).shorten().settings, cache)
         if config is not None and epsilon is None:
             config.warn_of_step_limits(parsed.to_spec().training, size, warn)
+    if folder is not None and (spec := parsed.to_spec()).data.tags.generates_text:
+        require_no_overflow(load_config(folder), spec.base_model.precision)
     _require_start_fits(task, folder)
     if probes is not None or public_sample:
         task = add_probes(task, data if probe_files is None else probe_files, warn)

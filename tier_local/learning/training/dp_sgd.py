@@ -212,7 +212,7 @@ def _compute_alone(
     """Return one patient's gradient."""
     examples = [window for each in whole_examples for window in split(each)]
     parameters, targets = model.adapter.list_trainable(), model.count_targets(examples)
-    budget, lengths = model.budget.copy(), [each.length for each in examples]
+    budget, lengths = model.budget, [each.length for each in examples]
 
     def run_pass(loss_scale: float, rows: slice) -> Tensor:
         before_pass()
@@ -224,7 +224,8 @@ def _compute_alone(
         return torch.cat(losses)
 
     # A new scaler, so that one patient's overflow does not change the precision for the next.
-    losses = LossScaler(parameters, model.dtype).compute_gradients(backward)
+    with budget.isolate():
+        losses = LossScaler(parameters, model.dtype).compute_gradients(backward)
     tensors = [(torch.zeros_like(each) if each.grad is None else each.grad)[None] for each in parameters]
     return Gradients(tensors, losses.mean()[None] * targets / len(examples))
 

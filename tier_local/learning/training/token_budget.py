@@ -50,6 +50,15 @@ class TokenBudget:
         """
         return replace(self)
 
+    @contextmanager
+    def isolate(self) -> Iterator[None]:
+        """Undo all changes after the block, like `copy`, but let the model see them until then."""
+        before = vars(self).copy()
+        try:
+            yield
+        finally:
+            vars(self).update(before)
+
     def measure(self, lengths: Sequence[int]) -> int:
         """Return the size of a pass with rows of these lengths."""
         return len(lengths) * max(lengths) if self.is_padded else sum(lengths)

@@ -37,7 +37,7 @@ _TYPICAL_LENGTH_DIVISOR = 4
 """A draft sets `max_tokens` by the longest records, which are several times as long as most."""
 _MAX_SLOT_TOKENS = 128
 _MIN_SHARED_ROWS = 3
-"""The trial needs another patient and two copies of one."""
+"""Fewer patients would not repay a pass's padding."""
 
 
 def is_plain_lora(spec: TaskSpec) -> bool:
@@ -108,13 +108,10 @@ class StepPlan:
 
     def describe(self) -> str:
         """Return the paths in use, and why any other is not."""
-        faults = dict(self._outcomes)
-        if self._direct is not None and (failure := self._direct.compiler_failure):
-            faults = {
-                name: failure if name.startswith("compiled") else fault for name, fault in faults.items()
-            }
-        used = [name for name, fault in faults.items() if fault is None]
-        unused = (f"; not used: {name}, because {fault}" for name, fault in faults.items() if fault)
+        used = [name for name, fault in self._outcomes.items() if fault is None]
+        unused = [f"; not used: {name}, because {fault}" for name, fault in self._outcomes.items() if fault]
+        if self._direct is not None and (failure := self._direct.compiler_failure) and not unused:
+            unused.append(f"; not used any more: the compiler, because of {failure}")
         return ", ".join([*used, self.model.describe()]) + "".join(unused)
 
     @contextmanager
@@ -215,6 +212,8 @@ class StepPlan:
         with trials.use_random_lora(self._adapter):
             options = PassOptions(passes.options.checkpoints)
             trials.verify_fixed_passes(passes, lambda example: self._train([example], options))
+        if passes.options.compiles:
+            self._require_compiled()
 
     def _verify_compiled(self, run: Callable[[list[Example], PassOptions], trials.Results]) -> None:
         tokens = min(_TRIAL_TOKENS, self._limits.budget.max_tokens or _TRIAL_TOKENS)
@@ -223,7 +222,12 @@ class StepPlan:
         checkpoints = self._limits.budget.needs_checkpointing(tokens) and run == self._train
         with trials.use_random_lora(self._adapter):
             found, expected = (run(examples, PassOptions(checkpoints, each)) for each in (True, False))
+        self._require_compiled()
         trials.require_close(found, expected, self.model.dtype)
+
+    def _require_compiled(self) -> None:
+        if self._direct is not None and (failure := self._direct.compiler_failure):
+            raise trials.TrialError(f"the compiler raised {failure}")
 
     def _train(self, examples: list[Example], options: PassOptions) -> trials.Results:
         """Return the examples' summed loss, and the flattened gradient of their mean loss."""

@@ -12,9 +12,10 @@ from torch import Tensor
 
 from tier_local.common.errors import is_out_of_memory, summarize_error
 from tier_local.learning.kinds.language.encoding import Batch, Example
-from tier_local.learning.kinds.language.fixed_passes import FixedPasses, align
+from tier_local.learning.kinds.language.fixed_passes import FixedPasses
 from tier_local.learning.models.decoder import LanguageModel
 from tier_local.learning.training.attached_adapter import AttachedAdapter
+from tier_local.learning.training.patient_gradients import CHUNK_TOKENS
 
 _TOLERANCES = {torch.float32: 0.01, torch.float16: 0.1, torch.bfloat16: 0.3}
 """Relative errors. Rounding adds up over a deep model's gradient, but a wrong path is off by about 1."""
@@ -25,15 +26,15 @@ _SEED = 1
 Results = Sequence[Tensor]
 
 
-class MismatchError(Exception):
-    """A fast path has given other results than it must."""
+class TrialError(Exception):
+    """A fast path does not work, or gives other results than it must."""
 
 
 def find_fault(trial: Callable[[], None]) -> str | None:
     """Run a trial, and return why it failed; None if it passed. A lack of memory is raised."""
     try:
         trial()
-    except MismatchError as error:
+    except TrialError as error:
         return str(error)
     except Exception as error:  # Kernels and compilers can raise anything.
         if is_out_of_memory(error):
@@ -52,12 +53,12 @@ def build_examples(lengths: Sequence[int], vocab_size: int) -> list[Example]:
 
 
 def require_close(found: Results, expected: Results, dtype: torch.dtype) -> None:
-    """Raise `MismatchError` unless all tensors agree within the rounding of a model in `dtype`."""
+    """Raise `TrialError` unless all tensors agree within the rounding of a model in `dtype`."""
     for one, other in zip(found, expected, strict=True):
         error, size = (float(each.norm()) for each in (one.double() - other.double(), other.double()))
         # Negated so that NaN fails.
         if not error <= _TOLERANCES[dtype] * size:
-            raise MismatchError("its results differ from the plain path's")
+            raise TrialError("its results differ from the plain path's")
 
 
 @torch.inference_mode(False)
@@ -82,36 +83,44 @@ def verify_direct_model(direct: LanguageModel, stock: LanguageModel, adapter: At
 
 
 def verify_fixed_passes(passes: FixedPasses, compute_alone: Callable[[Example], Results]) -> None:
-    """Fill a pass with copies of one patient behind another, and compare their gradients.
+    """Compare the gradients of a patient's copies in every slot of a pass, and at the end of another.
 
-    They must equal each other in every bit, and that of a pass of the patient's own within rounding.
+    They must equal each other in every bit, and that of a pass of the patient's own within rounding. The
+    second pass starts with the longest records, which need the most memory.
 
     Args:
         passes: The passes to test.
         compute_alone: Returns an example's summed loss, and the flattened gradient of its mean loss.
     """
     tokens, max_rows, max_length = passes.shape
-    # Long enough for the copies to reach the end of the pass, and for several tiles of a kernel.
-    length = min(max_length, align(max(tokens // max_rows, min(tokens // 8, 400)))) - 3
-    examples = build_examples([2, length], passes.head.model.vocab_size)
-    other, own = map(passes.head.objective.training_row, _drop_targets(examples, passes))
-    copies = min(max_rows - 1, (tokens - align(other.length)) // align(own.length))
-    pieces, losses_P = passes.compute([[other], *[[own]] * copies])
-    if not all(bool((each[2:] == each[1]).all()) for each in pieces):
-        raise MismatchError("a patient's gradient depends on their place in a pass")
-    found = losses_P[1], torch.cat([each[1].flatten() for each in pieces])
+    slot = min(max_length, tokens // max_rows // CHUNK_TOKENS * CHUNK_TOKENS)
+    own, longest = _build_row(passes, slot), _build_row(passes, max_length)
+    pieces, losses_P = passes.compute([[own]] * max_rows)
+    is_alike = all(bool((each[1:] == each[0]).all()) for each in pieces)
+    first = [each[0].clone() for each in pieces]
     del pieces
+
+    copies, rest = divmod(tokens - slot, max_length)
+    others = [*[longest] * copies, *([_build_row(passes, rest)] if rest else [])][: max_rows - 1]
+    pieces = passes.compute([[each] for each in [*others, own]]).tensors
+    for each, expected in zip(pieces, first, strict=True):
+        is_alike &= torch.equal(each[-1], expected) and bool(
+            (each[: min(copies, len(others))] == each[0]).all()
+        )
+    del pieces
+    if not is_alike:
+        raise TrialError("a patient's gradient depends on their place in a pass")
+    found = losses_P[0], torch.cat([each.flatten() for each in first])
     require_close(found, compute_alone(own), passes.head.model.dtype)
 
 
-def _drop_targets(examples: Sequence[Example], passes: FixedPasses) -> list[Example]:
-    """Leave room for the label that a classifier appends."""
-    room = passes.head.objective.training_row(examples[0]).length - examples[0].length
-    return (
-        [Example.from_prompt(each.input_ids[: max(1, each.length - room)]) for each in examples]
-        if room
-        else list(examples)
-    )
+def _build_row(passes: FixedPasses, space: int) -> Example:
+    """Return a training row that needs padding to fill a space, with the label that a classifier appends."""
+    (example,) = build_examples([space - 3], passes.head.model.vocab_size)
+    label_tokens = passes.head.objective.training_row(example).length - example.length
+    if label_tokens:
+        example = Example.from_prompt(example.input_ids[label_tokens:])
+    return passes.head.objective.training_row(example)
 
 
 @contextmanager

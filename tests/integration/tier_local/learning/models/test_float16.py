@@ -61,7 +61,9 @@ def test_a_model_that_was_quantized_in_float16_is_refused() -> None:
         float16.require_no_overflow(config, "nf4")
 
 
-def test_check_and_a_site_refuse_float16(folder: Path, tmp_path: Path) -> None:
+def test_draft_check_and_a_site_refuse_float16(folder: Path, tmp_path: Path) -> None:
+    with pytest.raises(InvalidInputError, match=_REFUSAL):
+        draft(folder, "float16")
     task = draft(folder, "bfloat16")
     with pytest.raises(InvalidInputError, match=_REFUSAL):
         task.update(base_model={"precision": "float16"}).check(folder / "rows.jsonl")

@@ -117,6 +117,23 @@ def test_a_private_patients_lack_of_memory_changes_no_other_patients_passes(chat
     assert (both - expected).norm() < 1e-5 * expected.norm()
 
 
+@pytest.mark.parametrize("is_private", [False, True])
+def test_a_record_that_fits_only_with_checkpointing_is_not_lost(chat: ChatTask, is_private: bool) -> None:
+    site = SmallDevice(chat, 1000, is_private=is_private)
+
+    def fail_unless_checkpointed(_block: object, _inputs: object, hidden: torch.Tensor) -> None:
+        if not site.model.budget.needs_checkpointing(hidden.shape[1]):
+            raise torch.OutOfMemoryError
+
+    site.model.adapter.module.get_decoder().layers[0].register_forward_hook(fail_unless_checkpointed)
+    if is_private:
+        assert site.sum_private_gradients([make_examples([20])]).any()
+    else:
+        assert not site.learner.compute_gradient(
+            site.adapter, make_examples([20]), [0], ignore
+        ).dropped_examples
+
+
 def test_private_patients_who_share_a_pass_are_divided(chat: ChatTask) -> None:
     patients = [[each] for each in make_examples([20] * 5)]
     small, large = (SmallDevice(chat, tokens, is_private=True) for tokens in (45, 1000))
