@@ -19,7 +19,7 @@ from transformers.models.gemma2.modeling_gemma2 import eager_attention_forward
 from tier_local.common.devices import has_bfloat16, upload
 from tier_local.learning.models.packing import PackedBatch
 
-Kernel = Literal["flash", "memory-efficient", "per-sequence"]
+AttentionKernel = Literal["flash", "memory-efficient", "per-sequence"]
 """PyTorch's two variable-length kernels for GPUs, or one call of ordinary attention for each sequence."""
 
 _NAME = "collegium_sequences"
@@ -27,7 +27,7 @@ _MAX_HEAD_SIZE, _HEAD_ALIGNMENT = 256, 8
 _CAUSAL_FROM_TOP_LEFT = 1
 
 
-def select_kernel(config: PretrainedConfig, device: torch.device, dtype: torch.dtype) -> Kernel:
+def select_kernel(config: PretrainedConfig, device: torch.device, dtype: torch.dtype) -> AttentionKernel:
     """Return the fastest kernel that supports a model. PyTorch's cannot cap scores, as Gemma 2 does."""
     head_size = getattr(config, "head_dim", None) or config.hidden_size // config.num_attention_heads
     is_supported = head_size <= _MAX_HEAD_SIZE and not head_size % _HEAD_ALIGNMENT
@@ -48,13 +48,13 @@ class Sequences:
         max_length: No sequence is longer. Compiled code is specific to this value, but not to `lengths`.
     """
 
-    kernel: Kernel
+    kernel: AttentionKernel
     lengths: tuple[int, ...]
     offsets: Tensor | None
     max_length: int
 
     @classmethod
-    def build(cls, batch: PackedBatch, kernel: Kernel, max_length: int) -> "Sequences":
+    def build(cls, batch: PackedBatch, kernel: AttentionKernel, max_length: int) -> "Sequences":
         """Describe a batch that is on its device. `max_length` is the usual limit of a sequence."""
         max_length = max(max_length, *batch.lengths)
         if kernel == "per-sequence" or batch.attends is not None or len(batch.tokens) > 1:

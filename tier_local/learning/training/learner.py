@@ -29,7 +29,7 @@ from tier_local.learning.training.attached_adapter import download
 from tier_local.learning.training.batches import infinite_batches
 from tier_local.learning.training.context import LearnerContext, StepResult
 from tier_local.learning.training.error_boundary import ErrorBoundary
-from tier_local.learning.training.evaluator import Evaluator
+from tier_local.learning.training.loss_evaluator import LossEvaluator
 from tier_local.learning.training.loss_scaling import LossScaler
 from tier_local.learning.training.plain_gradient import PlainGradient
 from tier_local.learning.training.private_gradient import PrivateGradient
@@ -227,8 +227,8 @@ class Learner:
         progress: ProgressCallback,
         is_pooled: Sequence[bool] | None = None,
     ) -> dict[str, StratumSums]:
-        """Return each adapter's summed loss and record count per stratum. See `Evaluator.evaluate`."""
-        return Evaluator(self._context).evaluate(adapters, examples, progress, is_pooled)
+        """Return each adapter's summed loss and record count per stratum. See `LossEvaluator.evaluate`."""
+        return LossEvaluator(self._context).evaluate(adapters, examples, progress, is_pooled)
 
     def evaluate_per_example(
         self,
@@ -238,15 +238,15 @@ class Learner:
         *,
         separately: bool = False,
     ) -> dict[str, NDArray[np.float64]]:
-        """Return each adapter's loss for every example. See `Evaluator.evaluate_per_example`."""
-        evaluator = Evaluator(self._context)
+        """Return each adapter's loss for every example. See `LossEvaluator.evaluate_per_example`."""
+        evaluator = LossEvaluator(self._context)
         return evaluator.evaluate_per_example(adapters, examples, progress, separately=separately)
 
     def score(
         self, adapter: Tensors, examples: Sequence[AnyExample], progress: ProgressCallback, generate: bool
     ) -> Sequence[Scores]:
-        """Return each example's results for a validation. See `Evaluator.score`."""
-        return Evaluator(self._context).score(adapter, examples, progress, generate)
+        """Return each example's results for a validation. See `LossEvaluator.score`."""
+        return LossEvaluator(self._context).score(adapter, examples, progress, generate)
 
     def run_self_test(self, adapter: Tensors, *, with_gradient: bool) -> None:
         """Raise the error of a model or device that fails on synthetic examples, and so would on all records.
@@ -270,7 +270,7 @@ class Learner:
                 del reserved
                 self._adapter.module.eval().zero_grad(set_to_none=True)
             else:
-                Evaluator(self._context).evaluate_unguarded(adapter, [example])
+                LossEvaluator(self._context).evaluate_unguarded(adapter, [example])
             return True
 
         # A model that fails on one label can still learn from the others.

@@ -179,7 +179,7 @@ class TaskModel(ABC, Generic[ExampleT]):
         *,
         separately: bool,
     ) -> dict[str, NDArray[np.float64]]:
-        """Return each adapter's loss for every example. See `Learner.evaluate_per_example`."""
+        """Return each adapter's loss for every example. See `LossEvaluator.evaluate_per_example`."""
 
 
 class ShardedModel(TaskModel[ExampleT]):

@@ -6,11 +6,13 @@ from typing import Any
 import pytest
 from pydantic import ValidationError
 
+from collegium.common.system.settings_file import read_settings
+from contracts.versions import HOSPITAL_SETTINGS
 from tests.support.paths import REPOSITORY
 from tests.support.task_specs import task_spec
 from tier_local.common.errors import PolicyRefusalError
 from tier_local.common.rules import Rule
-from tier_local.nvflare.provisioning.hospital import HospitalSettings
+from tier_local.nvflare.provisioning.hospital import HospitalSettings, render_settings
 from tier_local.nvflare.runners.sandbox_profiles import build_site_profile
 from tier_local.site.workers.settings import WorkerSettings
 
@@ -76,3 +78,11 @@ def test_unsupported_tasks_are_refused() -> None:
         with pytest.raises(PolicyRefusalError) as refusal:
             sharded.check_task(spec, is_training=True)
         assert refusal.value.rule is Rule.WORKERS
+
+
+@pytest.mark.parametrize("tokens", [None, 1024])
+def test_only_a_stated_limit_keeps_a_gpu_from_fitting_its_passes(tokens: int | None, tmp_path) -> None:
+    (file := tmp_path / "hospital.toml").write_text(
+        render_settings(REQUIRED | {"micro_batch_tokens": tokens})
+    )
+    assert read_settings(HospitalSettings, file, HOSPITAL_SETTINGS).site_file().micro_batch_tokens == tokens

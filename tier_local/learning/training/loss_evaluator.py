@@ -18,7 +18,7 @@ from tier_local.learning.training.scoring import StratumSums, clip_losses
 from tier_local.learning.training.task_model import LOSS, AnyExample, ProgressCallback, Scores
 
 
-class Evaluator:
+class LossEvaluator:
     """Evaluates adapters, and confines an error or an overflow to the example that causes it."""
 
     def __init__(self, context: LearnerContext) -> None:
