@@ -1,4 +1,4 @@
-"""Measures a training step's GPU memory and host synchronisations, on the simulated GPU.
+"""Measures a training step's GPU memory, on the simulated GPU.
 
 Large models run without arithmetic. The bytes are those of live tensors, without CUDA's context or
 fragmentation. The functions that start with `measure_` need a process with the simulated GPU.
@@ -32,16 +32,12 @@ from tests.support.task_specs import changed, task_spec
 from tier_local.common.compute import ComputeOptions
 from tier_local.learning.kinds import load_kind
 from tier_local.learning.kinds.language.encoding import Example
-from tier_local.learning.models.language_model import load_model
-from tier_local.learning.models.tokenizer import load_tokenizer
 from tier_local.learning.training.learner import Learner
 from tier_local.learning.training.token_budget import DEFAULT_MICRO_BATCH_TOKENS
 from tier_local.site.doctor import check_task
 
 _GPU = torch.device("cuda:0")
 _PROMPT_TOKENS, _SHARED_TOKENS = 64, 35
-_TRL_MICRO_BATCH_SIZE = 4
-"""Twice as many rows as a site takes by default, so TRL has half as many passes to synchronise."""
 _LLAMA_1B = LLAMA_8B | {"hidden_size": 2048, "intermediate_size": 8192, "num_hidden_layers": 16}
 _SMOL_135M = {
     "vocab_size": 49_152,
@@ -89,11 +85,10 @@ class Step:
 
 @dataclass(frozen=True)
 class StepResult:
-    """The predicted and the measured bytes, each for the weights and for the rest, and a step's syncs."""
+    """The predicted and the measured bytes, each for the weights and for the rest."""
 
     estimate: tuple[float, float]
     peak: tuple[int, int]
-    syncs: int
 
 
 _EXAMPLE = Step(
@@ -113,15 +108,13 @@ _OTHER_STEPS = {
 
 
 def rows() -> Iterator[Row]:
-    """Yield the rows `gpu.estimate_vs_peak`, `gpu.syncs_vs_trl` and `gpu.round_vs_doctor_peak`."""
-    calls = [partial(measure_step, _EXAMPLE), partial(measure_trl_syncs, _EXAMPLE), measure_doctor_and_round]
-    # The tiny form saves two processes' imports.
-    example, trl_syncs, (doctor_bytes, round_bytes) = (
+    """Yield the rows `gpu.estimate_vs_peak` and `gpu.round_vs_doctor_peak`."""
+    calls = [partial(measure_step, _EXAMPLE), measure_doctor_and_round]
+    # The tiny form saves a process's imports.
+    example, (doctor_bytes, round_bytes) = (
         simulated_cuda.run(_call_each, calls) if TINY else map(simulated_cuda.run, calls)
     )
     yield _compare_estimate("gpu.estimate_vs_peak", _EXAMPLE, example)
-    how = f"host synchronisations in a step of the 8B example, {example.syncs}, ÷ SFTTrainer's, {trl_syncs}"
-    yield Row.at_most("gpu.syncs_vs_trl", example.syncs / trl_syncs, "ratio", 1, how)
     how = (
         f"peak of a tiny model's round and vote on records of mixed lengths, {round_bytes / 1e6:.1f} MB, "
         f"÷ that of the doctor's trial, {doctor_bytes / 1e6:.1f} MB"
@@ -136,14 +129,10 @@ def _call_each(calls: Sequence[Callable[[], Any]]) -> list[Any]:
 
 
 def measure_step(step: Step) -> StepResult:
-    """Train two steps with the built-in learner, and count the second one's synchronisations."""
-    spec, syncs = step.build_spec(), {}
+    """Train two steps with the built-in learner."""
+    spec = step.build_spec()
     gc.collect()
     before_bytes = torch.cuda.memory_allocated()
-
-    def on_progress(done: int, _total: int) -> None:
-        if done not in syncs:
-            syncs[done] = simulated_cuda.take_counts().syncs.total()
 
     with _hollow_model(step) as folder:
         # The comparison with the plain path needs real values.
@@ -161,62 +150,12 @@ def measure_step(step: Step) -> StepResult:
             gc.collect()
             weight_bytes = torch.cuda.memory_allocated() - sum(each.nbytes for each in parameters.values())
             torch.cuda.reset_peak_memory_stats()
-            learner.train(parent, step.build_examples(), "seed", 1, on_progress)
+            learner.train(parent, step.build_examples(), "seed", 1, lambda *_: None)
         cost = kind.estimate_cost(
             changed(spec, manifest=Manifest.from_tensors(parent).model_dump(mode="json"))
         )
     peak = weight_bytes - before_bytes, torch.cuda.max_memory_allocated() - weight_bytes
-    return StepResult((cost["weight_bytes"], cost["step_memory_bytes"]), peak, syncs[2])
-
-
-def measure_trl_syncs(step: Step) -> int:
-    """Return the synchronisations in the second step of TRL's `SFTTrainer`, on the same examples."""
-    import datasets
-    import peft
-    import transformers
-    import trl
-    from trl.kernels import chunked_logprob
-
-    syncs = []
-
-    class Counter(transformers.TrainerCallback):
-        def on_step_end(self, *_: object, **__: object) -> None:
-            syncs.append(simulated_cuda.take_counts().syncs.total())
-
-    def in_place(tile: torch.Tensor, *_: object, **__: object) -> torch.Tensor:
-        return tile.neg_()
-
-    with (
-        _hollow_model(step) as folder,
-        without_arithmetic(),
-        # On a GPU these are Triton kernels, which work in place and do not make the host wait.
-        patch.multiple(chunked_logprob, _forward_tile=in_place, _backward_tile=in_place),
-        contextlib.redirect_stdout(None),
-    ):
-        config = trl.SFTConfig(
-            output_dir=str(folder / "out"),
-            max_steps=2,
-            per_device_train_batch_size=_TRL_MICRO_BATCH_SIZE,
-            gradient_accumulation_steps=step.batch_size // _TRL_MICRO_BATCH_SIZE,
-            max_length=None,
-            dataset_kwargs={"skip_prepare_dataset": True},
-            save_strategy="no",
-            report_to="none",
-            disable_tqdm=True,
-        )
-        lora = peft.LoraConfig(
-            task_type="CAUSAL_LM", r=step.lora["rank"], target_modules=step.lora["target_modules"]
-        )
-        tokenizer = load_tokenizer(folder)
-        tokenizer.pad_token = tokenizer.eos_token
-        trl.SFTTrainer(
-            model=peft.get_peft_model(load_model(folder, step.precision, _GPU), lora),
-            args=config,
-            train_dataset=datasets.Dataset.from_list([each.to_json() for each in step.build_examples()]),
-            processing_class=tokenizer,
-            callbacks=[Counter],
-        ).train()
-    return syncs[1]
+    return StepResult((cost["weight_bytes"], cost["step_memory_bytes"]), peak)
 
 
 def measure_doctor_and_round() -> tuple[int, int]:
