@@ -109,8 +109,7 @@ def train(workload: Workload, *, is_private: bool, spec: TaskSpec | None = None)
     if tokens := counts.pop("tokens", 0):
         counts["padding_share"] = 1 - sum(each.length for each in examples) / (epoch_steps * tokens)
     counts["graph_breaks"] = dynamo_counters["graph_break"].total()
-    describe = getattr(learner, "describe_step", lambda: "Collegium's step")
-    return clock.summarize(describe(), counts)
+    return clock.summarize(learner.describe_step() or "", counts)
 
 
 def train_on_small_gpu(workload: Workload) -> Result:

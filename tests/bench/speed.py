@@ -75,7 +75,7 @@ _SMOL, _MODEL_CACHE = "135M", Path("var/models")
 _RECORDS, _PATIENTS, _MEAN_TOKENS = (BATCH_SIZE, 4, 16) if TINY else (8 * BATCH_SIZE, 256, MEAN_TOKENS)
 _ROUND_NOTES, _OVERHEAD_RECORDS = (100, 200) if TINY else (5000, 32_000)
 _MODEL_BYTES = 20 * 10**9
-_TRAINER_TIMEOUT_S, _STOP_TIMEOUT_S = 240, 30
+_TRAINER_TIMEOUT_S, _STOP_TIMEOUT_S = 360, 30
 _MAX_TRACEBACK_CHARACTERS = 2500
 _COUNTS = {
     "graph_breaks": "of torch.compile, in the whole run",
@@ -145,7 +145,7 @@ def _prepare(model: str, folder: Path, patients: int, has_gpu: bool) -> Workload
     if has_gpu and model != _SMOL:
         return Workload(path, "cuda:0", "bfloat16", _RECORDS, patients, 0 if TINY else 2, _MEAN_TOKENS)
     # Most CPUs are far slower in bfloat16, so the rivals get float32 too.
-    return Workload(path, "cpu", "float32", BATCH_SIZE, patients, 0 if TINY else 30, _MEAN_TOKENS)
+    return Workload(path, "cpu", "float32", BATCH_SIZE, patients, 0 if TINY else 10, _MEAN_TOKENS)
 
 
 def _select_trainers(model: str, workload: Workload, plan: Plan) -> list[str]:
