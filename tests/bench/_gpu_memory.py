@@ -35,6 +35,7 @@ from tier_local.learning.kinds.language.encoding import Example
 from tier_local.learning.training.learner import Learner
 from tier_local.learning.training.token_budget import DEFAULT_MICRO_BATCH_TOKENS
 from tier_local.site.doctor import check_task
+from tier_local.site.idle import return_freed_memory
 
 _GPU = torch.device("cuda:0")
 _PROMPT_TOKENS, _SHARED_TOKENS = 64, 35
@@ -193,7 +194,8 @@ def measure_doctor_and_round() -> tuple[int, int]:
 
 @contextlib.contextmanager
 def _track_peak(peaks: list[int]) -> Iterator[None]:
-    gc.collect()
+    # cuBLAS's workspaces must count in every block, and not only in the first.
+    return_freed_memory()
     torch.cuda.reset_peak_memory_stats()
     before_bytes = torch.cuda.memory_allocated()
     yield

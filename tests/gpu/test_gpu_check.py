@@ -15,8 +15,8 @@ from typer.testing import CliRunner
 
 from collegium.cli.main import app
 from deploy.demo import random_llama
-from tier_local.learning.models.direct_decoder import DirectLanguageModel
 from tier_local.learning.models.language_model import load_model
+from tier_local.learning.models.packing import PackedBatch
 
 GPU = torch.device("cuda:0")
 CHECKS = ["device", "float32", "bfloat16", "float16", "nf4", "DP-SGD", "speed", "private speed"]
@@ -56,12 +56,13 @@ def crash(hidden: torch.Tensor) -> torch.Tensor:
 def test_a_planted_fault_fails_its_precision_and_the_command(
     model: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: Callable[[Any], Any]
 ) -> None:
-    sound = DirectLanguageModel.decode
+    # The fast and the plain path both call it, so no fallback avoids the fault.
+    sound = PackedBatch.select
 
     def run_faulty(*arguments: Any, **options: Any) -> torch.Tensor:
         return fault(hidden) if (hidden := sound(*arguments, **options)).is_cuda else hidden
 
-    monkeypatch.setattr(DirectLanguageModel, "decode", run_faulty)
+    monkeypatch.setattr(PackedBatch, "select", run_faulty)
     # The fault exists only in this process, and the device and one precision are enough.
     monkeypatch.setattr("tier_local.hospital.doctor.run_in_sandbox", lambda _, start, *__: islice(start(), 2))
     monkeypatch.setattr("tier_local.common.parallel.count_cores", lambda: 1)

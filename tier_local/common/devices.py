@@ -149,7 +149,7 @@ def measure_free_gpu_bytes(device: "torch.device") -> int:
     import torch
 
     free_bytes, total_bytes = torch.cuda.mem_get_info(device)
-    share_bytes = int(torch.cuda.get_per_process_memory_fraction(device) * total_bytes)
+    share_bytes = int(torch.cuda.get_per_process_memory_fraction(device.index) * total_bytes)
     return min(free_bytes + torch.cuda.memory_reserved(device), share_bytes) - torch.cuda.memory_allocated(
         device
     )
