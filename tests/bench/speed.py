@@ -75,7 +75,9 @@ _SMOL, _MODEL_CACHE = "135M", Path("var/models")
 _RECORDS, _PATIENTS, _MEAN_TOKENS = (BATCH_SIZE, 4, 16) if TINY else (8 * BATCH_SIZE, 256, MEAN_TOKENS)
 _ROUND_NOTES, _OVERHEAD_RECORDS = (100, 200) if TINY else (5000, 32_000)
 _MODEL_BYTES = 20 * 10**9
-_TRAINER_TIMEOUT_S, _STOP_TIMEOUT_S = 360, 30
+_TRAINER_TIME_SHARE = 0.6
+"""Of the timeout, so that a trainer that hangs leaves time for others."""
+_STOP_TIMEOUT_S = 30
 _MAX_TRACEBACK_CHARACTERS = 2500
 _COUNTS = {
     "graph_breaks": "of torch.compile, in the whole run",
@@ -174,7 +176,7 @@ def _run_trainers(
             model, name = key = queue.pop(0)
             row_name, timeout_s = (
                 f"speed.{model}.{name}",
-                min(_TRAINER_TIMEOUT_S, deadline_s - time.monotonic()),
+                min(_TRAINER_TIME_SHARE * plan.timeout_s, deadline_s - time.monotonic()),
             )
             if timeout_s <= 0:
                 yield Row.unmeasured(row_name, "tok/s", None, "the benchmark's time was up")
