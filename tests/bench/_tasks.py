@@ -149,6 +149,7 @@ class _SharedLearner(Learner):
         learner = copy.copy(self)
         learner.model = copy.copy(self.model)
         learner._spec = learner.model._spec = spec
+        learner._counted = None
         return learner
 
 

@@ -1,4 +1,4 @@
-"""Where and how a process computes. Importing this module does not import torch."""
+"""A process's compute options. Importing this module does not import torch."""
 
 from dataclasses import dataclass, field, fields
 from functools import partial

@@ -1,4 +1,4 @@
-"""What the parts of a `Learner` share."""
+"""The shared state of a `Learner`'s parts."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

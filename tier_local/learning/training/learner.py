@@ -105,6 +105,7 @@ class Learner:
         self.model = self._ranks.load_model(kind, spec, compute)
         self._adapter = self.model.adapter
         self._loss_scaler = LossScaler(list(self._adapter.parameters.values()), self.model.dtype)
+        self._counted: tuple[Sequence[AnyExample], PlainGradient] | None = None
 
     def train(
         self,
@@ -192,7 +193,10 @@ class Learner:
         """
         self._adapter.load(adapter)
         self._loss_scaler.reset()
-        plain, training = PlainGradient(self._context, examples, self._loss_scaler), self._spec.training
+        # Every step of a round calls this with the same list, whose labels need to be counted only once.
+        if self._counted is None or self._counted[0] is not examples:
+            self._counted = examples, PlainGradient(self._context, examples, self._loss_scaler)
+        plain, training = self._counted[1], self._spec.training
         round_examples = training.count_steps(len(examples)) * training.batch_size
         rows = self.model.prepare_training(plain.examples, batch, round_examples)
         loss_nats, tokens, dropped = plain.compute(rows, partial(progress, 0, 1), clips=False)
@@ -297,6 +301,7 @@ class Learner:
         """Return a learner for the same loaded model with another batch size, learning rate or schedule."""
         learner = copy.copy(self)
         learner._spec = self._spec.model_copy(update={"training": training})
+        learner._counted = None
         return learner
 
     def with_adapter(self, tensors: Tensors | None) -> torch.nn.Module:

@@ -9,9 +9,10 @@ Shapes: B rows, P patients, H hidden size.
 """
 
 import heapq
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from itertools import chain, count
 from typing import NamedTuple
 
@@ -19,16 +20,14 @@ import numpy as np
 import torch
 
 from tier_local.common.devices import upload
-from tier_local.learning.kinds.language.encoding import Batch, Example
-from tier_local.learning.kinds.language.head import Head
-from tier_local.learning.models.decoder import LowerStates, PassOptions
+from tier_local.learning.kinds.language.encoding import Example
+from tier_local.learning.kinds.language.head import Head, StateLookup
+from tier_local.learning.models.decoder import PassOptions
 from tier_local.learning.models.packing import PackedBatch
 from tier_local.learning.training.patient_gradients import CHUNK_TOKENS, PatientGradients
 from tier_local.learning.training.task_model import Gradients, SharedPasses
 
 Patient = Sequence[Example]
-StateLookup = Callable[[Sequence[Example], PackedBatch], LowerStates | None]
-"""Returns the cached output of the frozen blocks for some rows, each from a pass of its own, or None."""
 
 
 class PassShape(NamedTuple):
@@ -84,14 +83,14 @@ class FixedPasses(SharedPasses[Example]):
         gradients: The adapter's layers.
         shape: The size of every pass.
         options: How every pass is computed.
-        look_up_states: Gives the frozen blocks' output.
+        look_up_states: Gives the frozen blocks' output, for each row from a pass of its own.
     """
 
     head: Head
     gradients: PatientGradients
     shape: PassShape
     options: PassOptions
-    look_up_states: StateLookup = lambda _rows, _batch: None
+    look_up_states: StateLookup | None = None
 
     def accepts(self, patient: Patient) -> bool:
         """Return whether a patient's rows fit into one pass, and have no token that would make it fail."""
@@ -109,22 +108,19 @@ class FixedPasses(SharedPasses[Example]):
     def compute(self, patients: Sequence[Patient]) -> Gradients:
         """Return each patient's gradient of their mean loss per target token, and their loss per example."""
         model, rows, sizes = self.head.model, list(chain(*patients)), list(map(len, patients))
-        padded, owners_B = Batch.collate(rows), np.repeat(range(len(patients)), sizes)
-        positions = self.head.objective.target_positions(padded)
-        weights_B = 1 / np.bincount(owners_B[positions.rows], minlength=len(patients))[owners_B]
-        batch = PackedBatch.concatenate(torch.from_numpy(padded.input_ids), self._list_lengths(patients))
+        owners_B = np.repeat(range(len(patients)), sizes)
+        weights_B = 1 / np.bincount(owners_B, list(map(self.head.objective.count_targets, rows)))[owners_B]
+        pack = partial(PackedBatch.concatenate, lengths=self._list_lengths(patients))
         # The slots after the last patient are empty, except for one that takes the pass's padding.
         chunks = [_measure(each)[0] // CHUNK_TOKENS for each in patients]
         starts = np.cumsum([0, *chunks, *[0] * (self.shape.max_rows - len(patients))])
-        lower = self.look_up_states(rows, batch)
         with (
             _deterministic_kernels(model.device),
             model.without_input_casts(),
             self.gradients.collect(upload(starts, model.device)) as pieces,
         ):
-            hidden = model.decode(batch, lower=lower, options=self.options)
-            selected = batch.select(hidden, positions.rows, positions.positions)
-            losses_B = self.head.backward(selected, rows, positions, weights_B, self.options)
+            hidden, positions = self.head.decode(rows, self.options, self.look_up_states, pack)
+            losses_B = self.head.backward(hidden, rows, positions, weights_B, self.options)
         sums_P = losses_B.new_zeros(len(patients)).index_add_(0, upload(owners_B, model.device), losses_B)
         losses_P = sums_P / upload(np.array(sizes), model.device)
         return Gradients([each[: len(patients)] for each in pieces], losses_P)

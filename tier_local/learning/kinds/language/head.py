@@ -3,7 +3,7 @@
 Shapes: B batch size, N target positions, K positions in a chunk, H hidden size, S labels.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
 import numpy as np
@@ -13,9 +13,13 @@ from torch import Tensor
 from torch.nn.functional import cross_entropy, pad
 
 from tier_local.common.devices import upload
-from tier_local.learning.kinds.language.encoding import Example
+from tier_local.learning.kinds.language.encoding import Batch, Example
 from tier_local.learning.kinds.language.objectives import NextTokenObjective, TargetPositions
-from tier_local.learning.models.decoder import LanguageModel, PassOptions
+from tier_local.learning.models.decoder import LanguageModel, LowerStates, PassOptions
+from tier_local.learning.models.packing import PackedBatch
+
+StateLookup = Callable[[Sequence[Example], PackedBatch], LowerStates | None]
+"""Returns the cached output of the frozen blocks for some rows in their packed form, or None."""
 
 
 @dataclass(frozen=True)
@@ -34,6 +38,27 @@ class Head:
     objective: NextTokenObjective
     chunk_size: int
     pads_chunks: bool = False
+
+    def decode(
+        self,
+        rows: Sequence[Example],
+        options: PassOptions,
+        look_up: StateLookup | None = None,
+        pack: Callable[[Tensor], PackedBatch] | None = None,
+    ) -> tuple[Tensor, TargetPositions]:
+        """Run the decoder, and return the head's input `(N, H)` with the positions from which it comes.
+
+        Args:
+            rows: The rows of one pass.
+            options: How to compute it.
+            look_up: Gives the frozen blocks' output. Default: compute it.
+            pack: Arranges the padded token ids. Default: the model's choice.
+        """
+        padded = Batch.collate(rows)
+        batch = (pack or self.model.pack)(torch.from_numpy(padded.input_ids))
+        hidden = self.model.decode(batch, padded.images, look_up(rows, batch) if look_up else None, options)
+        positions = self.objective.target_positions(padded)
+        return batch.select(hidden, positions.rows, positions.positions), positions
 
     def backward(
         self,

@@ -31,7 +31,6 @@ from tier_local.learning.kinds.language.activation_cache import (
     group_examples_of_equal_length,
 )
 from tier_local.learning.kinds.language.encoding import (
-    Batch,
     Encoder,
     Example,
     batches_by_length,
@@ -101,7 +100,7 @@ class CausalLmModel(TaskModel[Example]):
         """The passes that patients of any length share. They are tried when a step first needs them."""
         if self.per_example_layers:
             return None
-        return self._plan.build_fixed_passes(self._look_up_single_states)
+        return self._plan.build_fixed_passes(self._look_up_states)
 
     def describe(self) -> str:
         """Return the paths that have passed their trials so far, and the size of a pass."""
@@ -146,17 +145,9 @@ class CausalLmModel(TaskModel[Example]):
 
     def backward(self, batch: Sequence[Example], weights_B: NDArray[np.float64]) -> Tensor:
         """Accumulate the gradient of the weighted token losses; return each example's mean loss per token."""
-        padded = Batch.collate(batch)
-        positions = self._objective.target_positions(padded)
-        packed, lower = self._model.pack(torch.from_numpy(padded.input_ids)), None
         options = self._plan.select_training_options(self.budget.measure([each.length for each in batch]))
         with self._model.without_input_casts():
-            if self._activations is not None and self._training_groups is not None:
-                budget = self.budget.copy() if self._spec.isolates_patients else self.budget
-                lower = self._activations.look_up(batch, packed, self._training_groups, budget)
-            hidden = self._model.decode(packed, padded.images, lower, options)
-            hidden_NH = packed.select(hidden, positions.rows, positions.positions)
-            del hidden
+            hidden_NH, positions = self._head.decode(batch, options, self._look_up_states)
             losses_B = self._head.backward(hidden_NH, batch, positions, weights_B, options)
         return losses_B / upload(np.bincount(positions.rows, minlength=len(batch)), self.device)
 
@@ -303,10 +294,12 @@ class CausalLmModel(TaskModel[Example]):
             tokens = sum(map(self._encoder.count_tokens, examples))
         return self._activations.can_hold(tokens)
 
-    def _look_up_single_states(self, rows: Sequence[Example], batch: PackedBatch) -> LowerStates | None:
+    def _look_up_states(self, rows: Sequence[Example], batch: PackedBatch) -> LowerStates | None:
+        """Return training rows' cached activations. With `shared_passes`, each row is a group of its own."""
         if self._activations is None or self._training_groups is None:
             return None
-        return self._activations.look_up(rows, batch, groups={})
+        budget = self.budget.copy() if self._spec.isolates_patients else self.budget
+        return self._activations.look_up(rows, batch, self._training_groups, budget)
 
     def _score(
         self,
@@ -316,15 +309,8 @@ class CausalLmModel(TaskModel[Example]):
         options: PassOptions,
     ) -> _Scores:
         """Evaluate some of the rows in one pass, with the loaded adapter."""
-        padded = Batch.collate(chosen := [rows[index] for index in indices])
-        positions, packed = (
-            self._objective.target_positions(padded),
-            self._model.pack(torch.from_numpy(padded.input_ids)),
-        )
-        hidden = self._model.decode(
-            packed, padded.images, cache.look_up(chosen, packed) if cache else None, options
-        )
-        hidden_NH = packed.select(hidden, positions.rows, positions.positions)
+        chosen = [rows[index] for index in indices]
+        hidden_NH, positions = self._head.decode(chosen, options, cache.look_up if cache else None)
         losses_N, label_logits = self._head.evaluate(hidden_NH, positions, options)
         return _Scores(
             np.array(indices)[positions.rows],

@@ -19,9 +19,9 @@ from contracts.task.data import require_language_data
 from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import is_out_of_memory
 from tier_local.learning.kinds.language import trials
-from tier_local.learning.kinds.language.encoding import Batch, Example
-from tier_local.learning.kinds.language.fixed_passes import FixedPasses, PassShape, StateLookup, align
-from tier_local.learning.kinds.language.head import Head
+from tier_local.learning.kinds.language.encoding import Example
+from tier_local.learning.kinds.language.fixed_passes import FixedPasses, PassShape, align
+from tier_local.learning.kinds.language.head import Head, StateLookup
 from tier_local.learning.kinds.language.objectives import NextTokenObjective
 from tier_local.learning.kinds.language.sizing import PassLimits, select_chunk_size
 from tier_local.learning.models.decoder import LanguageModel, PassOptions
@@ -147,13 +147,12 @@ class StepPlan:
         if not (self.is_direct and is_plain_lora(self._spec)) or self.model.dtype == torch.float16:
             return None
         gradients = PatientGradients(self._adapter.module, self._gradient_dtype)
+        choices = (True, False) if self._repays_compiling(self._planned_operations) else (False,)
         for shape, checkpoints in self._list_shapes():
+            chunk_size = min(self.head.chunk_size, shape.tokens // _TYPICAL_LENGTH_DIVISOR)
+            head = replace(self.head, chunk_size=chunk_size, pads_chunks=True)
             try:
-                for compiles in (
-                    (True, False) if self._repays_compiling(self._planned_operations) else (False,)
-                ):
-                    chunk_size = min(self.head.chunk_size, shape.tokens // _TYPICAL_LENGTH_DIVISOR)
-                    head = replace(self.head, chunk_size=chunk_size, pads_chunks=True)
+                for compiles in choices:
                     passes = FixedPasses(head, gradients, shape, PassOptions(checkpoints, compiles))
                     name = f"{'compiled ' if compiles else ''}shared passes of {shape.tokens:,} tokens"
                     if self._try(name, partial(self._verify_fixed, passes)):
@@ -231,16 +230,9 @@ class StepPlan:
 
     def _train(self, examples: list[Example], options: PassOptions) -> trials.Results:
         """Return the examples' summed loss, and the flattened gradient of their mean loss."""
-        padded = Batch.collate(examples)
-        positions, batch = (
-            self.head.objective.target_positions(padded),
-            self.model.pack(torch.from_numpy(padded.input_ids)),
-        )
         self._adapter.module.zero_grad(set_to_none=True)
         with self.model.without_input_casts():
-            hidden = batch.select(
-                self.model.decode(batch, options=options), positions.rows, positions.positions
-            )
+            hidden, positions = self.head.decode(examples, options)
             weights_B = np.full(len(examples), 1 / len(positions.rows))
             losses_B = self.head.backward(hidden, examples, positions, weights_B, options)
         gradients = [each.grad.flatten() for each in self._adapter.list_trainable() if each.grad is not None]
@@ -248,13 +240,6 @@ class StepPlan:
 
     def _vote(self, examples: list[Example], options: PassOptions) -> trials.Results:
         """Return the hidden states and the losses at the examples' targets."""
-        padded = Batch.collate(examples)
-        positions, batch = (
-            self.head.objective.target_positions(padded),
-            self.model.pack(torch.from_numpy(padded.input_ids)),
-        )
         with torch.inference_mode(), self.model.without_input_casts():
-            hidden = batch.select(
-                self.model.decode(batch, options=options), positions.rows, positions.positions
-            )
+            hidden, positions = self.head.decode(examples, options)
             return hidden, self.head.evaluate(hidden, positions, options)[0]
