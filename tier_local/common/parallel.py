@@ -8,9 +8,11 @@ import signal
 import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import Executor, Future, ProcessPoolExecutor, ThreadPoolExecutor
-from concurrent.futures.process import BrokenProcessPool
+from concurrent.futures import Executor, Future, ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
 from itertools import chain, islice
+from multiprocessing.connection import Connection
 from typing import Any, TypeVar
 
 from collegium.common.system.processes import die_with_parent
@@ -24,9 +26,6 @@ _UNFORKED_ITEMS = 500
 """So few are done before a pool would pay off."""
 _MAX_FORKS = 32
 """One process cannot feed more, and each needs memory."""
-
-_forked_function: Callable[[Any], Any]
-"""Set only in a fork of `map_in_forks`."""
 
 
 def count_cores() -> int:
@@ -65,26 +64,62 @@ def map_in_forks(function: Callable[[_Item], _Result], items: Iterable[_Item]) -
         return
     if not (first := list(islice(items, _BATCH_ITEMS))):
         return
-    context = multiprocessing.get_context("fork")
-    pool = ProcessPoolExecutor(workers, context, _start_fork, (function, os.getpid()))
+    forks, pending = list[_Fork](), deque[Callable[[], list[_Result]]]()
+    try:
+        for number, batch in enumerate(chain([first], iter(lambda: list(islice(items, _BATCH_ITEMS)), []))):
+            if len(forks) < workers:
+                forks.append(_Fork(function))
+            # A fork's last batch is collected first, or both sides could wait for room in a pipe.
+            results = pending.popleft()() if len(pending) == workers else []
+            pending.append(forks[number % workers].submit(batch) or partial(_map_batch, function, batch))
+            yield from results
+        while pending:
+            yield from pending.popleft()()
+    finally:
+        for fork in forks:
+            fork.close()
 
-    def submit(batch: list[_Item]) -> Future[list[_Result]]:
+
+class _Fork:
+    """A process that maps one batch at a time.
+
+    It has a pipe of its own, so its death is an end of file. `ProcessPoolExecutor` would wait forever for the
+    rest of a result that was being written.
+    """
+
+    def __init__(self, function: Callable[[Any], Any]) -> None:
+        context = multiprocessing.get_context("fork")
+        self._pipe, other_end = context.Pipe()
+        self._process = context.Process(target=_serve, args=(function, other_end, os.getpid()), daemon=True)
+        self._process.start()
+        other_end.close()
+
+    def submit(self, batch: list[Any]) -> Callable[[], list[Any]] | None:
+        """Send a batch, and return a function that waits for its results; None if it cannot be pickled."""
         try:
             pickled = pickle.dumps(batch)
         except (pickle.PicklingError, TypeError, AttributeError, RecursionError):
-            future = Future[list[_Result]]()
-            future.set_result(list(map(function, batch)))
-            return future
-        return pool.submit(_run_batch, pickled)
+            return None
+        with suppress(ConnectionError):
+            self._pipe.send_bytes(pickled)
+        return self._receive
 
-    batches = chain([first], iter(lambda: list(islice(items, _BATCH_ITEMS)), []))
-    try:
-        for results in _collect(pool, map(submit, batches), workers):
-            yield from results
-    except BrokenProcessPool as error:
-        raise JobFailedError(
-            "a worker process was killed, perhaps for lack of memory; set OMP_NUM_THREADS to use fewer"
-        ) from error
+    def close(self) -> None:
+        """End the process."""
+        self._process.kill()
+        self._process.join()
+        self._pipe.close()
+
+    def _receive(self) -> list[Any]:
+        try:
+            outcome: list[Any] | Exception = self._pipe.recv()
+        except (EOFError, OSError) as error:
+            raise JobFailedError(
+                "a worker process was killed, perhaps for lack of memory; set OMP_NUM_THREADS to use fewer"
+            ) from error
+        if isinstance(outcome, Exception):
+            raise outcome
+        return outcome
 
 
 def _collect(pool: Executor, futures: Iterable[Future[_Result]], workers: int) -> Iterator[_Result]:
@@ -101,9 +136,7 @@ def _collect(pool: Executor, futures: Iterable[Future[_Result]], workers: int) -
         pool.shutdown(cancel_futures=True)
 
 
-def _start_fork(function: Callable[[Any], Any], parent: int) -> None:
-    global _forked_function
-    _forked_function = function
+def _serve(function: Callable[[Any], Any], pipe: Connection, parent: int) -> None:
     die_with_parent(parent, signal.SIGKILL)
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
@@ -113,7 +146,13 @@ def _start_fork(function: Callable[[Any], Any], parent: int) -> None:
     os.environ["TOKENIZERS_PARALLELISM"] = "false"
     if (torch := sys.modules.get("torch")) is not None:
         torch.set_num_threads(1)
+    while True:
+        batch = pipe.recv()
+        try:
+            pipe.send(_map_batch(function, batch))
+        except Exception as error:  # The parent raises it.
+            pipe.send(error)
 
 
-def _run_batch(pickled: bytes) -> list[Any]:
-    return list(map(_forked_function, pickle.loads(pickled)))  # noqa: S301 # from the parent process
+def _map_batch(function: Callable[[_Item], _Result], batch: list[_Item]) -> list[_Result]:
+    return list(map(function, batch))

@@ -304,7 +304,7 @@ class RecordStore:
         if strict and not records:
             # The encoder would misreport an empty list as records that are too long.
             raise PolicyRefusalError(Rule.MIN_RECORDS, "there are 0 usable records: all were withdrawn")
-        dataset = kind.encode(records, check, on_unusable, self._site.threads)
+        dataset = kind.encode(records, check, on_unusable)
         if reasons:
             first = "; ".join(reasons[:_MAX_LOGGED_REASONS])
             self._site.log_locally(f"skipped {len(reasons)} records that do not fit the task, first: {first}")

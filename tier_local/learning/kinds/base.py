@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, ClassVar, Generic
@@ -22,7 +22,6 @@ from contracts.task.defaults import DraftSettings, get_setting
 from contracts.task.privacy import DEFAULT_DELTA
 from contracts.validation.statistics import MetricSums
 from tier_local.common.errors import InvalidInputError, is_out_of_memory, redact_error
-from tier_local.common.parallel import map_in_threads
 from tier_local.learning.data.layout import Layout
 from tier_local.learning.data.records import InvalidRecordError, Message, Record
 from tier_local.learning.data.row_files import RowFile
@@ -64,21 +63,10 @@ class EncodedDataset(Generic[ExampleT]):
         )
 
 
-@dataclass(frozen=True)
-class _Unusable:
-    reason: str
-    lacked_memory: bool = False
-
-
 class RecordEncoder(ABC, Generic[ExampleT]):
-    """Converts a task's records to examples.
-
-    Attributes:
-        max_encoding_threads: How many threads may call `encode_record` at once.
-    """
+    """Converts a task's records to examples."""
 
     data: Data
-    max_encoding_threads: int = 1
 
     @abstractmethod
     def encode_record(self, record: Record) -> tuple[ExampleT, int] | None:
@@ -89,7 +77,6 @@ class RecordEncoder(ABC, Generic[ExampleT]):
         records: Sequence[Record],
         check_cancelled: Callable[[], None] = lambda: None,
         on_unusable: Callable[[str], None] | None = None,
-        threads: int = 1,
     ) -> EncodedDataset[ExampleT]:
         """Convert records to examples.
 
@@ -97,38 +84,28 @@ class RecordEncoder(ABC, Generic[ExampleT]):
             records: Records of the task.
             check_cancelled: Called before each record; may raise to abort.
             on_unusable: If given, a record that causes any error is skipped, and this gets the reason.
-            threads: The most threads to use. The result does not depend on it.
 
         Raises:
             InvalidInputError: Only without `on_unusable`: a record is unusable, or all are too long.
         """
-
-        def attempt(record: Record) -> tuple[ExampleT, int] | _Unusable | None:
+        examples, kept, lengths, too_long, lacked_memory = [], [], [], 0, False
+        for record in records:
+            check_cancelled()
             try:
-                return self.encode_record(record)
+                encoded = self.encode_record(record)
             except (InvalidRecordError, InvalidInputError) as error:
                 if on_unusable is None:
                     raise InvalidInputError(str(error)) from None
-                return _Unusable(str(error))
+                on_unusable(str(error))
+                continue
             except BaseException as error:  # A Rust tokenizer's panic is no `Exception`.
                 if on_unusable is None or isinstance(error, KeyboardInterrupt | SystemExit):
                     raise
                 # A task's author chooses the template and the tokenizer, which could fail on a chosen text.
-                return _Unusable(str(redact_error("encoding", error)), is_out_of_memory(error))
-
-        def iter_records() -> Iterator[Record]:
-            for record in records:
-                check_cancelled()
-                yield record
-
-        examples, kept, lengths, too_long, lacked_memory = [], [], [], 0, False
-        results = map_in_threads(attempt, iter_records(), min(threads, self.max_encoding_threads))
-        for record, encoded in zip(records, results, strict=True):
-            if isinstance(encoded, _Unusable):
-                assert on_unusable is not None
-                on_unusable(encoded.reason)
-                lacked_memory |= encoded.lacked_memory
-            elif encoded is None:
+                on_unusable(str(redact_error("encoding", error)))
+                lacked_memory |= is_out_of_memory(error)
+                continue
+            if encoded is None:
                 too_long += 1
             else:
                 examples.append(encoded[0])

@@ -3,6 +3,7 @@
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
+from hashlib import blake2b
 from itertools import tee
 from typing import Any
 
@@ -78,8 +79,8 @@ def count_units(
 ) -> tuple[int, PrivacyUnit]:
     """Count the patients who have a usable row; without a patient column, the usable rows.
 
-    Of more than 2,000, only an even sample is encoded, whose usable share is taken for that of all. The
-    arguments are those of `check_rows`.
+    Of more than 2,000, only a pseudorandom sample is encoded, whose usable share is taken for that of all.
+    The arguments are those of `check_rows`.
     """
     ranks, sample, stride = dict[str | int, int](), defaultdict[int, list[bytes]](list), 1
     unit: PrivacyUnit = "record"
@@ -89,17 +90,22 @@ def count_units(
         if row.patient is not None:
             unit = "patient"
         rank = ranks.setdefault(number if row.patient is None else row.patient, len(ranks))
-        if rank % stride == 0:
+        if _scramble(rank) % stride == 0:
             sample[rank].append(row.line)
         if len(sample) > _MAX_SAMPLED_UNITS:
             stride *= 2
-            for dropped in [each for each in sample if each % stride]:
+            for dropped in [each for each in sample if _scramble(each) % stride]:
                 del sample[dropped]
     read = RecordReader(kind.data).record
     usable = sum(
         any(isinstance(_inspect(kind, read(line)), Inspection) for line in lines) for lines in sample.values()
     )
     return round(len(ranks) * usable / max(1, len(sample))), unit
+
+
+def _scramble(rank: int) -> int:
+    """Hash a rank, so that a sample cannot follow a period in the file's order."""
+    return int.from_bytes(blake2b(str(rank).encode(), digest_size=8).digest())
 
 
 def _inspect(kind: AnyKind, record: Record) -> Inspection | RejectedRow:

@@ -104,7 +104,7 @@ class HospitalSettings(BaseModel):
     kit: Path = Path("kit")
     """The folder with the hospital's key and certificate."""
     threads: Annotated[int, Field(ge=1, le=256)] = 1
-    """The number of CPU threads for tokenization, privacy noise, training and evaluation."""
+    """The number of CPU threads for privacy noise, training and evaluation."""
     device: DeviceSetting = "auto"
     """The device for training and evaluation: `cpu`, `cuda`, `cuda:N`, or `auto` for the first GPU if there
     is one. A site set to `cuda` never falls back to the CPU.

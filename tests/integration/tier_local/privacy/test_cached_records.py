@@ -162,7 +162,7 @@ def test_a_withdrawn_record_no_longer_counts_as_too_long(tmp_path: Path) -> None
 
     hospital, cache = Hospital(tmp_path).permit(), RecordCache()
     hospital.store(texts := ["long 1", "long 2", "short 1", "short 2", "short 3"])
-    kind: Any = SimpleNamespace(encode_record=encode_record, max_encoding_threads=1)
+    kind: Any = SimpleNamespace(encode_record=encode_record)
     kind.encode, counts = partial(RecordEncoder.encode, kind), []
     for text in ("absent", texts[2], texts[0]):
         with open_ledger(hospital.state) as ledger:

@@ -15,6 +15,7 @@ from tests.support.model_families import (
     save_family,
 )
 from tests.support.workers import ignore
+from tier_local.learning.kinds.language import sizing
 from tier_local.learning.kinds.language.fixed_passes import FixedPasses, PassShape, plan_passes
 from tier_local.learning.training import patient_gradients
 from tier_local.learning.training.label_offsets import with_offsets
@@ -74,6 +75,21 @@ def test_a_patient_who_exceeds_a_pass_gets_passes_of_their_own(chat: ChatTask) -
     learner = load_learner(chat, "cpu", "bfloat16", is_private=True, micro_batch_tokens=256)
     large, small = make_examples([160, 160]), make_examples([9])
     assert [learner.model.shared_passes.accepts(each) for each in (large, small)] == [False, True]
+
+
+def test_the_log_says_when_too_few_patients_fit(chat: ChatTask, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sizing, "_CPU_PATIENT_GRADIENT_BYTES", 1 << 10)
+    learner = load_learner(chat, "cpu", "bfloat16", is_private=True)
+    assert sum_gradients(learner, make_examples(LENGTHS))[1] == len(PATIENTS)
+    assert "not used: shared passes" in learner.describe_step()
+
+
+def test_100_patients_of_260_tokens_take_few_passes_on_a_cpu(chat: ChatTask) -> None:
+    passes = load_learner(
+        chat, "cpu", "bfloat16", is_private=True, data={"max_tokens": 1024}
+    ).model.shared_passes
+    lengths = np.random.default_rng(1).lognormal(5.4, 0.55, 100).clip(8, 1024).astype(int)
+    assert len(passes.plan([[each] for each in make_examples(lengths)])) <= 15
 
 
 def test_kernels_that_round_by_place_are_not_used(chat: ChatTask, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -4,6 +4,7 @@ import multiprocessing
 import os
 import signal
 import threading
+import time
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import count, islice
@@ -54,3 +55,16 @@ def test_a_killed_fork_fails_the_work() -> None:
 
     with pytest.raises(JobFailedError):
         list(map_in_forks(die, range(1000)))
+
+
+def test_a_fork_that_is_killed_while_it_writes_fails_the_work() -> None:
+    def items() -> Iterator[int]:
+        yield from range(500 + 32)
+        # The first fork's results exceed a pipe's buffer, and nobody reads them yet.
+        (fork,) = multiprocessing.active_children()
+        time.sleep(0.2)
+        fork.kill()
+        yield from range(200)
+
+    with pytest.raises(JobFailedError):
+        list(map_in_forks(lambda _: os.urandom(50_000), items()))

@@ -65,10 +65,6 @@ _PROBE = "x"
 _IGNORE_INDEX = -100
 _MAX_TEXT_CHARACTERS = 2 * MAX_RECORD_BYTES
 """A tokenizer that runs out of memory aborts the process, so a template must not inflate a record."""
-_MAX_CONCURRENT_CHARACTERS = 100_000
-"""For the same reason, longer texts are tokenized by one thread at a time."""
-_MAX_THREADS = 8
-"""More would only wait for the GIL, under which templates are rendered."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -177,7 +173,6 @@ class Encoder(RecordEncoder[Example]):
         data = require_language_data(data)
         self.tokenizer, self.data, self.images = tokenizer, data, images
         self.synthetic_image = images.probe if images else None
-        self.max_encoding_threads = 1 if images else _MAX_THREADS
         self.chat_template = (
             _FIXED_DATE
             + get_chat_template(
@@ -606,13 +601,8 @@ class Encoder(RecordEncoder[Example]):
         if len(text) > _MAX_TEXT_CHARACTERS:
             raise InvalidInputError("the base model's chat template makes the record far too long")
         tokens, offsets, index = list[int](), list[NDArray[np.int64]](), 0
-        backend = self.tokenizer.backend_tokenizer
         for segment in text.split(_SPLIT_MARKER):
-            if len(text) <= _MAX_CONCURRENT_CHARACTERS:
-                # Only this method releases the GIL.
-                (encoding,) = backend.encode_batch([segment], add_special_tokens=False)
-            else:
-                encoding = backend.encode(segment, add_special_tokens=False)
+            encoding = self.tokenizer.backend_tokenizer.encode(segment, add_special_tokens=False)
             ids, spans = encoding.ids, encoding.offsets
             for position in compress(count(), map(self._control_names.__contains__, ids)):
                 if (name := self._control_names[ids[position]]) not in segment[slice(*spans[position])]:

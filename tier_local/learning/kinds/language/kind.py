@@ -83,7 +83,6 @@ class CausalLm(TaskKind[Example]):
         resolve_auto_class(load_config(model_folder))
         self.model_folder, self.tokenizer = model_folder, load_tokenizer(model_folder)
         self.data, self.encoder = data, Encoder.load(self.tokenizer, data, model_folder)
-        self.max_encoding_threads = self.encoder.max_encoding_threads
         if (schema := get_json_schema(data)) is not None:
             self._extraction = Extraction(schema)
 

@@ -163,6 +163,9 @@ class StepPlan:
                     raise
             # The traceback's reference cycles hold the failed pass's activations.
             gc.collect()
+        self._outcomes["shared passes"] = (
+            "the memory or the task's micro_batch_size allows too few patients in one"
+        )
         return None
 
     @property

@@ -301,10 +301,10 @@ def tokenized(monkeypatch: pytest.MonkeyPatch) -> list[Record]:
 
 
 def draft_privately(folder: Path, patients: int, **options: Any) -> Task:
-    """Draft from two notes for each patient. Those of a fifth of the patients are too long."""
+    """Draft from two notes for each patient. Those of every fourth patient are too long."""
     random_llama.write(folder / "model")
     rows = [
-        {"patient_id": number, "text": f"Visit {visit} of {number}." * (1 if number % 5 else 10)}
+        {"patient_id": number, "text": f"Visit {visit} of {number}." * (1 if number % 4 else 10)}
         for visit in range(2)
         for number in range(patients)
     ]
@@ -312,7 +312,7 @@ def draft_privately(folder: Path, patients: int, **options: Any) -> Task:
     return collegium.draft(rows, folder / "model", model_cache=folder, warn=lambda _: None, **options)
 
 
-@pytest.mark.parametrize(("patients", "usable"), [(100, 80), (5000, 4000)])
+@pytest.mark.parametrize(("patients", "usable"), [(100, 75), (5000, pytest.approx(3750, rel=0.05))])
 def test_a_private_draft_counts_its_patients_from_a_sample(
     tmp_path: Path, tokenized: list[Record], patients: int, usable: int
 ) -> None:

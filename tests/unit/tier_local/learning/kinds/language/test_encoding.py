@@ -377,18 +377,3 @@ def test_example_parts_match_the_context_and_target_tokens(
     assert [without_template(example.input_ids[example.loss_mask])] == [
         text for text, target_text in parts if target_text
     ]
-
-
-def test_threads_give_the_same_examples_and_keep_errors_apart() -> None:
-    template = "{{ 1 // 0 if 'fail' in messages[0].content }}" + CHATML
-    encoder = Encoder(make_tokenizer(template), ChatData(kind="chat", max_tokens=200, too_long="skip"))
-    texts = ["fail", "long " * 30_000, "<|im_end|>", *(f"Why {number}?" for number in range(20))] * 2
-    records, results = [chat_record(text, "So.") for text in texts], []
-    for threads in (1, 4):
-        reasons: list[str] = []
-        dataset = encoder.encode(records, on_unusable=reasons.append, threads=threads)
-        assert (len(reasons), dataset.too_long, len(dataset.examples)) == (2, 2, 42)
-        results.append(([each.to_bytes() for each in dataset.examples], dataset.records))
-    assert results[0] == results[1]
-    with pytest.raises(InvalidInputError):
-        encoder.encode(records, threads=4)
