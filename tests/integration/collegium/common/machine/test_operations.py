@@ -207,7 +207,11 @@ def test_only_what_changes_nothing_is_not_audited() -> None:
 
 
 @select([(role, each) for role, each in ALL if each.route])
-def test_a_route_needs_its_scope(operation: Operation, machine: Machine, seen_logs: list[object]) -> None:
+def test_a_route_needs_its_scope(
+    operation: Operation, machine: Machine, seen_logs: list[object], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The last request may still be writing its audit row when the next token is created.
+    monkeypatch.setattr("collegium.common.database.engine.LOCK_TIMEOUT_S", 10)
     assert machine.request(operation, {"Authorization": "Bearer wrong"}).status_code == 401
     for scope in Scope:
         is_enough = scope.includes(operation.scope) or (scope is Scope.REVIEW and operation.for_reviewers)
