@@ -7,6 +7,7 @@ from itertools import islice
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 import torch
@@ -24,7 +25,9 @@ CHECKS = ["device", "float32", "bfloat16", "float16", "nf4", "DP-SGD", "speed", 
 
 @pytest.fixture(scope="module")
 def model(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    random_llama.write(folder := tmp_path_factory.mktemp("model"))
+    # The check's records are as long as the context allows, and the simulated GPU is slow.
+    with patch.dict(random_llama._CONFIG, max_position_embeddings=32):
+        random_llama.write(folder := tmp_path_factory.mktemp("model"))
     return folder
 
 
