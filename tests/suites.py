@@ -105,7 +105,7 @@ SUITES: Mapping[str, Sequence[Batch]] = {
     "gpu": [
         Batch(
             ("gpu",),
-            6,
+            5,
             (
                 "tier_local/common/devices.py",
                 "tier_local/hospital/gpu_check.py",
@@ -190,9 +190,9 @@ SUITES: Mapping[str, Sequence[Batch]] = {
             6,
             ("tier_local/learning/plugins", "tier_local/extras"),
         ),
-        Batch((f"{_LOCAL}/learning",), 7, ("tier_local/learning",)),
+        Batch((f"{_LOCAL}/learning",), 6, ("tier_local/learning",)),
         Batch(
-            (_LOCAL,), 7, ("tier_local/cli", "tier_local/hospital", "tier_local/server", "tier_local/site")
+            (_LOCAL,), 5, ("tier_local/cli", "tier_local/hospital", "tier_local/server", "tier_local/site")
         ),
     ],
     "packaging": [
@@ -211,7 +211,7 @@ SUITES: Mapping[str, Sequence[Batch]] = {
         ),
     ],
     "release": [
-        Batch(("bench",), 13, ("contracts/aggregation", "contracts/adapter"), shares_fixtures=False),
+        Batch(("bench",), 12, ("contracts/aggregation", "contracts/adapter"), shares_fixtures=False),
         Batch(("soak",), 10, ("tier_global/daemon", "orchestrator/worker")),
     ],
 }
