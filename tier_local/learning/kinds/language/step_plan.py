@@ -30,7 +30,7 @@ from tier_local.learning.training.attached_adapter import AttachedAdapter
 from tier_local.learning.training.patient_gradients import CHUNK_TOKENS, PatientGradients
 
 MIN_COMPILED_OPERATIONS = 2e16
-"""FLOPs from which compiling pays: about a minute's work for the fastest GPUs, of which it saves a third."""
+"""FLOPs from which compiling pays: an estimate, about half a minute's work for the fastest GPUs."""
 _TRIAL_TOKENS = 4096
 """The compiler tunes its kernels for the first size that it sees."""
 _TYPICAL_LENGTH_DIVISOR = 4
