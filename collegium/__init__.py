@@ -17,7 +17,7 @@ Example:
 from collegium._facade import Facade, require_own_packages
 
 # Not read from the package metadata, which a sandbox can hide and an upgrade changes under running code.
-__version__ = "0.3.0"
+__version__ = "0.4.0"
 
 require_own_packages("contracts")
 _exports = Facade(__name__, __file__)

@@ -66,14 +66,14 @@ class Format:
         return version.endswith(self.label(""))
 
 
-TASK_SPEC = Format("task", 3)
+TASK_SPEC = Format("task", 4)
 POLICY = Format("policy", 3)
 HUB_SETTINGS = Format("hub-settings", 2)
 NODE_SETTINGS = Format("node-settings", 2)
-HOSPITAL_SETTINGS = Format("hospital-settings", 2)
-NODE_MESSAGES = Format("node", 2)
+HOSPITAL_SETTINGS = Format("hospital-settings", 3)
+NODE_MESSAGES = Format("node", 3)
 """The messages between a hub and a node."""
-SITE_MESSAGES = Format("site", 2)
+SITE_MESSAGES = Format("site", 3)
 """The messages between a network's server, its sites and its node."""
 
 

@@ -78,7 +78,9 @@ class TaskSpec(SpecModel):
         ```
     """
 
-    schema_version: Literal["collegium.task/2", "collegium.task/3"] = Field(alias="schema")
+    schema_version: Literal["collegium.task/2", "collegium.task/3", "collegium.task/4"] = Field(
+        alias="schema"
+    )
     """The format's version."""
     name: Annotated[str, Field(pattern=r"^[a-z0-9][a-z0-9\-]{0,63}$")]
     """The task's name: up to 64 lowercase letters, digits and hyphens."""

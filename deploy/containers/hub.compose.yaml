@@ -1,7 +1,7 @@
 # A hub on one machine (docs/how-to/containers.md). Its files are in ./hub; each service mounts only those it needs.
 
 x-hardened: &hardened
-  image: localhost/collegium-hub:${COLLEGIUM_VERSION:-0.3.0}
+  image: localhost/collegium-hub:${COLLEGIUM_VERSION:-0.4.0}
   read_only: true
   cap_drop: [ALL]
   security_opt: [no-new-privileges]

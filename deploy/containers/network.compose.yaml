@@ -8,11 +8,11 @@ x-hardened: &hardened
 
 x-node: &node
   <<: *hardened
-  image: localhost/collegium-node:${COLLEGIUM_VERSION:-0.3.0}
+  image: localhost/collegium-node:${COLLEGIUM_VERSION:-0.4.0}
 
 x-hospital: &hospital
   <<: *hardened
-  image: localhost/collegium-hospital:${COLLEGIUM_VERSION:-0.3.0}
+  image: localhost/collegium-hospital:${COLLEGIUM_VERSION:-0.4.0}
   # In the doctor's trial on a GPU, Triton loads a module that it has compiled here.
   tmpfs: ["/tmp:exec"]
 

@@ -34,7 +34,7 @@ spec:
         fsGroup: 10001
       containers:
         - name: hospital
-          image: localhost/collegium-hospital:0.3.0
+          image: localhost/collegium-hospital:0.4.0
           # fsGroup can open all files to the group, but Collegium accepts only private keys.
           # A new pod waits for `init` or `restore`, which write the folder systemd last.
           # With invalid settings it stays up, so that `kubectl exec` can repair them.

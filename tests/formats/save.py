@@ -3,6 +3,7 @@
 import json
 import os
 import shutil
+import sys
 import tempfile
 from contextlib import closing
 from pathlib import Path
@@ -34,6 +35,8 @@ from tier_local.common.network import Network
 from tier_local.nvflare.provisioning.hospital import render_settings
 from tier_local.site.policy import consent
 
+_RELEASED = ("0.2.0", "0.3.0")
+"""The versions whose folders are frozen."""
 _SKIPPED = {
     "hub": ("keys", "tls", "tokens", "coordinator", "flower", "proxy", "superlink", "systemd"),
     "node": (),
@@ -91,6 +94,8 @@ def _build_hospital(home: Path) -> None:
 
 def main() -> None:
     """Build each role in a temporary folder, and replace the saved one."""
+    if collegium.__version__ in _RELEASED:
+        sys.exit(f"{collegium.__version__} is released, so its folder is frozen: raise the package's version")
     with tempfile.TemporaryDirectory() as name:
         out, facts = Path(name, "saved"), {}
         for role, build, read_facts in (

@@ -72,7 +72,7 @@ class LocalWorld:
 def draft(**changes: Any) -> dict[str, Any]:
     """A draft for the tiny random Llama."""
     return {
-        "schema": "collegium.task/3",
+        "schema": "collegium.task/4",
         "name": "tiny",
         "base_model": {"source": {"kind": "folder", "name": "random-llama"}},
         "adapter": {

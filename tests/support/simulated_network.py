@@ -24,7 +24,7 @@ from tier_local.site.policy.egress import EgressEvent, read_rows
 from tier_local.site.settings import SiteFile
 
 TABLE: dict[str, Any] = {
-    "schema": "collegium.task/3",
+    "schema": "collegium.task/4",
     "name": "table",
     "base_model": {"source": {"kind": "none"}},
     "adapter": {"method": "full"},

@@ -20,7 +20,6 @@ from contracts.protocol.views import TaskView
 from contracts.sanitize import sanitize_line
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.plugin import MAX_PLUGIN_BYTES
-from contracts.versions import TASK_SPEC
 from tier_global.daemon.retries import EXPECTED_ERRORS, describe_error
 from tier_global.daemon.validation import is_settled, read_delivered, select_deliveries
 from tier_global.node.config import NodeConfig
@@ -222,9 +221,9 @@ class TaskTracker:
             for other, view in self._views.items()
             if other < number
         )
-        # So would one that it gave under an earlier release, whose contracts' tasks are not among the views.
+        # So would one that it gave under release 0.2.0, whose contracts' tasks are not among the views.
         spec = self._specs.get(terms.spec_digest)
-        is_older = spec is not None and spec.schema_version != TASK_SPEC.tag
+        is_older = spec is not None and spec.schema_version == "collegium.task/2"
         # One hospital must not commit the others, and its reviewer has no say over the network's collateral.
         has_others = any(len(each.hospitals) > 1 for each in self.tasks)
         needs_operator = is_repeat or is_older or has_others or terms.has_money

@@ -28,7 +28,7 @@ spec:
           labelSelector: {matchLabels: *labels}
       containers:
         - name: api
-          image: localhost/collegium-hub:0.3.0
+          image: localhost/collegium-hub:0.4.0
           # Copy the secrets: they are mounted as root's, and the hub accepts only keys private to its own
           # user.
           command:

@@ -30,7 +30,7 @@ spec:
       containers:
         # One worker holds the lease; the other takes over when it expires.
         - name: worker-1
-          image: &image localhost/collegium-hub:0.3.0
+          image: &image localhost/collegium-hub:0.4.0
           # Copy the secrets: they are mounted as root's, and the hub accepts only keys private to its own
           # user.
           command: &worker-command

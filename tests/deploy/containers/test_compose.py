@@ -98,7 +98,7 @@ def test_only_the_hospitals_image_has_torch(images: Shell) -> None:
     code = "import importlib.util as u; print(u.find_spec('torch') is not None)"
     found = {
         role: images.run(
-            f'podman run --rm --network none --entrypoint python localhost/collegium-{role}:0.3.0 -c "{code}"'
+            f'podman run --rm --network none --entrypoint python localhost/collegium-{role}:0.4.0 -c "{code}"'
         ).split()[-1]
         for role in ("hub", "node", "hospital")
     }

@@ -29,7 +29,6 @@ from tier_local.common.files import make_output_folder, read_input
 from tier_local.common.network import SiteName
 from tier_local.learning.data.records import RECORD_FILES
 from tier_local.learning.models import model_cache
-from tier_local.learning.training.token_budget import DEFAULT_MICRO_BATCH_TOKENS
 from tier_local.nvflare.provisioning import provision
 from tier_local.nvflare.provisioning.invites import HospitalInvite, request_certificate
 from tier_local.nvflare.provisioning.kit import Kit, KitRole
@@ -113,10 +112,9 @@ class HospitalSettings(BaseModel):
     """The attention implementation: `eager`, `sdpa` or `flash_attention_2`. If unset, `sdpa` for models
     that support it, and `eager` for others. `eager` and `flash_attention_2` turn the fast paths off.
     """
-    micro_batch_tokens: Annotated[int, Field(ge=1, le=1 << 20)] = DEFAULT_MICRO_BATCH_TOKENS
+    micro_batch_tokens: Annotated[int | None, Field(ge=1, le=1 << 20, examples=[1024])] = None
     """The most tokens in one training pass of a causal language model, including padding. Votes take twice
-    as many. The default holds on a CPU and with `fsdp`. Unless this is set, a GPU takes as many as fit its
-    memory.
+    as many. If unset, a GPU takes as many as fit its memory, and a CPU or `fsdp` takes 1,024.
     """
     idle_timeout_seconds: Annotated[int, Field(ge=0, le=604_800)] = 600
     """Idle time after which the model and the tokenized records are removed from memory. They are freed
@@ -193,9 +191,7 @@ class HospitalSettings(BaseModel):
             device=self.device,
             attn_implementation=self.attn_implementation,
             workers=self.workers,
-            micro_batch_tokens=self.micro_batch_tokens
-            if "micro_batch_tokens" in self.model_fields_set
-            else None,
+            micro_batch_tokens=self.micro_batch_tokens,
             idle_timeout_seconds=self.idle_timeout_seconds,
             progress_file=workspace / "progress.json",
             recipient=f"the server of {self.network}",

@@ -289,7 +289,7 @@ def test_some_decisions_stay_with_the_operator(case: str, tmp_path: Path) -> Non
     assert node.follow(view, "ready") == ("refused" if case in ("refused", "revoked") else "offered")
 
 
-@pytest.mark.parametrize(("version", "expected"), [(2, "offered"), (3, "approved")])
+@pytest.mark.parametrize(("version", "expected"), [(2, "offered"), (3, "approved"), (4, "approved")])
 def test_an_approval_from_before_the_upgrade_signs_no_new_terms(
     version: int, expected: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

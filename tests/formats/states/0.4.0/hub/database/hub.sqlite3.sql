@@ -1,0 +1,474 @@
+BEGIN TRANSACTION;
+CREATE TABLE absence_notes (
+	task BIGINT NOT NULL, 
+	round BIGINT NOT NULL, 
+	phase BIGINT NOT NULL, 
+	node VARCHAR(42) NOT NULL, 
+	reason VARCHAR(40) NOT NULL, 
+	since_unix_s BIGINT NOT NULL, 
+	PRIMARY KEY (task, round, phase, node)
+);
+CREATE TABLE alembic_version (
+	version_num VARCHAR(32) NOT NULL, 
+	CONSTRAINT alembic_version_pkc PRIMARY KEY (version_num)
+);
+INSERT INTO "alembic_version" VALUES('0117');
+CREATE TABLE alerts (
+	subject TEXT NOT NULL, 
+	message TEXT NOT NULL, 
+	PRIMARY KEY (subject)
+);
+CREATE TABLE api_tokens (
+	created_unix_s BIGINT NOT NULL, 
+	issued_by VARCHAR(100) NOT NULL, 
+	signer VARCHAR(42), 
+	id INTEGER NOT NULL PRIMARY KEY AUTOINCREMENT, 
+	secret_hash VARCHAR(64) NOT NULL, 
+	name VARCHAR(100) NOT NULL, 
+	role VARCHAR(20) NOT NULL, 
+	node VARCHAR(42), 
+	operations JSON, 
+	expires_unix_s BIGINT NOT NULL, 
+	issuers JSON NOT NULL, 
+	UNIQUE (secret_hash)
+);
+INSERT INTO "api_tokens" VALUES(1799474127,'the hub',NULL,1,'2b010cd542dbb1412dc2de9e11a9fd178612251032adfc69d2a8c888b97e81da','first admin','admin',NULL,NULL,1807250127,'[]');
+INSERT INTO "api_tokens" VALUES(1799474127,'the hub',NULL,2,'52a2b8c13f51400f4dc11a7d2f94b1f0e77c5a427957fda6fa79a074f291ec77','first auditor','auditor',NULL,NULL,1807250127,'[]');
+INSERT INTO "api_tokens" VALUES(1799474127,'the hub',NULL,3,'3f7185ee474cb78d5773022e9a935c1500e5c7a1caaeabc468d68c290cfed9bd','coordinator','coordinator',NULL,NULL,1807250127,'[]');
+CREATE TABLE audit_check (
+	begun_unix_s BIGINT NOT NULL, 
+	checked_rows BIGINT NOT NULL, 
+	is_check_complete BOOLEAN NOT NULL, 
+	lost_rows BIGINT NOT NULL, 
+	checked_unix_s BIGINT, 
+	fault VARCHAR(10), 
+	fault_row BIGINT, 
+	known_row BIGINT NOT NULL, 
+	known_hash VARCHAR(66), 
+	PRIMARY KEY (begun_unix_s)
+);
+CREATE TABLE audit_epochs (
+	first_row BIGINT NOT NULL, 
+	last_row BIGINT NOT NULL, 
+	root VARCHAR(66) NOT NULL, 
+	closed_unix_s BIGINT NOT NULL, 
+	PRIMARY KEY (first_row)
+);
+CREATE TABLE audit_log (
+	number BIGINT NOT NULL, 
+	time_unix_s BIGINT NOT NULL, 
+	principal VARCHAR(200) NOT NULL, 
+	role VARCHAR(200) NOT NULL, 
+	operation VARCHAR(200) NOT NULL, 
+	task BIGINT, 
+	round BIGINT, 
+	node VARCHAR(42), 
+	outcome VARCHAR(10) NOT NULL, 
+	reason VARCHAR(200), 
+	correlation_id VARCHAR(200) NOT NULL, 
+	body_digest VARCHAR(66), 
+	previous_hash VARCHAR(66) NOT NULL, 
+	hash VARCHAR(66) NOT NULL, 
+	PRIMARY KEY (number), 
+	UNIQUE (previous_hash)
+);
+INSERT INTO "audit_log" VALUES(1,1799474127,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'16a3262849f5427089fc9f205301a4ca',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0x9585b9bbc82a22c930abe928caead211b38fd524b24987487bc413d065cbeb12');
+INSERT INTO "audit_log" VALUES(2,1799474127,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'b81b3ee8d5714e60b52aa2917049cc70',NULL,'0x9585b9bbc82a22c930abe928caead211b38fd524b24987487bc413d065cbeb12','0xa8e2b16310b40179c6f81aafe8c3ad326a7c8db4212382727ea9dcf0fedeb7d6');
+INSERT INTO "audit_log" VALUES(3,1799474127,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'23ce332e6fdd427e81257ea0cc0d84d5',NULL,'0xa8e2b16310b40179c6f81aafe8c3ad326a7c8db4212382727ea9dcf0fedeb7d6','0xc71ef558954cf509db1f950c51d4b9f0b04130ccc9efc022d9ee45446e0f5a2a');
+INSERT INTO "audit_log" VALUES(4,1799474127,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'25406049f63d41339d2d0a489b192e31',NULL,'0xc71ef558954cf509db1f950c51d4b9f0b04130ccc9efc022d9ee45446e0f5a2a','0x53b144fa8dfaecb06fb047c77b29fd36f040ce3b07a36c56ea5c7748de56c8cd');
+INSERT INTO "audit_log" VALUES(5,1799474128,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'7e784fb72e164404bd06b270f3409eae',NULL,'0x53b144fa8dfaecb06fb047c77b29fd36f040ce3b07a36c56ea5c7748de56c8cd','0x064ccda494fc560c5d7c90bd8c6e75d45b07d3c51ead34dac107cc5241aa3196');
+CREATE TABLE audit_refusals (
+	kind VARCHAR(64) NOT NULL, 
+	principal VARCHAR(200) NOT NULL, 
+	entry JSON NOT NULL, 
+	more BIGINT NOT NULL, 
+	since_unix_s BIGINT NOT NULL, 
+	PRIMARY KEY (kind)
+);
+CREATE TABLE chain_blocks (
+	number BIGINT NOT NULL, 
+	hash VARCHAR(66) NOT NULL, 
+	PRIMARY KEY (number)
+);
+INSERT INTO "chain_blocks" VALUES(1,'0x587d7efc018d20cf36d8f34c863ab451a0c60a1300ff89fe0474a35c29416dbc');
+INSERT INTO "chain_blocks" VALUES(2,'0xa44525974a75af2a86aaa5befdde774bec7aa34f2646dd2591e3ed8f54bc5a35');
+INSERT INTO "chain_blocks" VALUES(3,'0x473e75a0f5722327fdb6e8961d15f6150f87d4ef1142b3a140ffc30ebff02319');
+INSERT INTO "chain_blocks" VALUES(4,'0x676845e8139140ab5d0ded71ed8112ce2f4527456af6599879a05f4f56cf30cd');
+INSERT INTO "chain_blocks" VALUES(5,'0x84240afc545e73dba843330bf35c881014d1bdb6e70c677933d9901378bfdc6a');
+INSERT INTO "chain_blocks" VALUES(6,'0x067c5785a1132aa191f4abd281501739f2d86fec991ea457f18062bf23c745fe');
+INSERT INTO "chain_blocks" VALUES(7,'0x919863b1d1f0ce81704d7b5bd4395f925574884eafda75f432863e00e886f7a3');
+INSERT INTO "chain_blocks" VALUES(8,'0x8e58397b203207900a547f50cdfbc8158791e6becde2d2dd9630ebad046c51c8');
+CREATE TABLE chain_cursor (
+	id BIGINT NOT NULL, 
+	number BIGINT NOT NULL, 
+	hash VARCHAR(66) NOT NULL, 
+	parent_hash VARCHAR(66) NOT NULL, 
+	timestamp_unix_s BIGINT NOT NULL, 
+	final_number BIGINT NOT NULL, 
+	PRIMARY KEY (id)
+);
+INSERT INTO "chain_cursor" VALUES(1,8,'0x8e58397b203207900a547f50cdfbc8158791e6becde2d2dd9630ebad046c51c8','0x919863b1d1f0ce81704d7b5bd4395f925574884eafda75f432863e00e886f7a3',1799474127,8);
+CREATE TABLE chain_documents (
+	kind VARCHAR(20) NOT NULL, 
+	"key" VARCHAR(100) NOT NULL, 
+	block BIGINT NOT NULL, 
+	replaced_block BIGINT, 
+	body TEXT NOT NULL, 
+	PRIMARY KEY (kind, "key", block)
+);
+INSERT INTO "chain_documents" VALUES('council','',1,2,'{"changed_block":1,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":null,"pay_weights_percent":{}}');
+INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":"0xdEf63cEeFFf90aDCe83a72d6EC733434d02A1FbE","pay_weights_percent":{}}');
+CREATE TABLE chain_labels (
+	label VARCHAR(20) NOT NULL, 
+	value VARCHAR(100) NOT NULL, 
+	kind VARCHAR(20) NOT NULL, 
+	"key" VARCHAR(100) NOT NULL, 
+	block BIGINT NOT NULL, 
+	PRIMARY KEY (label, value, kind, "key")
+);
+CREATE TABLE challenge_key (
+	"key" VARCHAR(64) NOT NULL, 
+	PRIMARY KEY ("key")
+);
+CREATE TABLE comments (
+	task BIGINT NOT NULL, 
+	round BIGINT NOT NULL, 
+	node VARCHAR(42) NOT NULL, 
+	kind VARCHAR(10) NOT NULL, 
+	text VARCHAR(500) NOT NULL, 
+	author VARCHAR(100) NOT NULL, 
+	created_unix_s BIGINT NOT NULL, 
+	PRIMARY KEY (task, round, node, kind)
+);
+CREATE TABLE contacts (
+	node VARCHAR(42) NOT NULL, 
+	last_contact_unix_s BIGINT NOT NULL, 
+	certificate_expires_unix_s BIGINT, 
+	jobs JSON NOT NULL, 
+	version VARCHAR(50), 
+	unnamed_sites BIGINT DEFAULT '0' NOT NULL, 
+	PRIMARY KEY (node)
+);
+CREATE TABLE daily_usage (
+	account VARCHAR(250) NOT NULL, 
+	day BIGINT NOT NULL, 
+	changes BIGINT NOT NULL, 
+	stored_bytes BIGINT NOT NULL, 
+	PRIMARY KEY (account)
+);
+CREATE TABLE enrolment_invites (
+	id INTEGER NOT NULL, 
+	digest VARCHAR(66) NOT NULL, 
+	network VARCHAR(100) NOT NULL, 
+	group_number BIGINT NOT NULL, 
+	created_unix_s BIGINT NOT NULL, 
+	expires_unix_s BIGINT NOT NULL, 
+	enrolment BIGINT, 
+	issuers JSON NOT NULL, 
+	PRIMARY KEY (id), 
+	UNIQUE (digest), 
+	UNIQUE (enrolment), 
+	FOREIGN KEY(enrolment) REFERENCES enrolments (id)
+);
+CREATE TABLE enrolments (
+	id INTEGER NOT NULL, 
+	node VARCHAR(42) NOT NULL, 
+	group_number BIGINT NOT NULL, 
+	statement JSON NOT NULL, 
+	signature TEXT NOT NULL, 
+	status VARCHAR(10) NOT NULL, 
+	received_unix_s BIGINT NOT NULL, 
+	changed_unix_s BIGINT NOT NULL, 
+	reason VARCHAR(500), 
+	PRIMARY KEY (id)
+);
+CREATE TABLE event_stream (
+	id INTEGER NOT NULL PRIMARY KEY AUTOINCREMENT, 
+	created_unix_s BIGINT NOT NULL, 
+	kind VARCHAR(40) NOT NULL, 
+	task BIGINT, 
+	round BIGINT, 
+	node VARCHAR(42), 
+	facts JSON NOT NULL
+);
+INSERT INTO "event_stream" VALUES(1,1799474128,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
+INSERT INTO "event_stream" VALUES(2,1799474128,'council.helper_named',NULL,NULL,NULL,'{"helper": "0xdEf63cEeFFf90aDCe83a72d6EC733434d02A1FbE"}');
+CREATE TABLE flower_runs (
+	id INTEGER NOT NULL, 
+	task BIGINT NOT NULL, 
+	round BIGINT NOT NULL, 
+	run_id VARCHAR(40), 
+	status VARCHAR(12) NOT NULL, 
+	changed_unix_s BIGINT NOT NULL, 
+	error VARCHAR(500), 
+	PRIMARY KEY (id)
+);
+CREATE TABLE governance_actions (
+	id INTEGER NOT NULL, 
+	digest VARCHAR(66) NOT NULL, 
+	topic VARCHAR(200) NOT NULL, 
+	file JSON NOT NULL, 
+	signatures BIGINT NOT NULL, 
+	expiry_unix_s BIGINT NOT NULL, 
+	created_unix_s BIGINT NOT NULL, 
+	PRIMARY KEY (id), 
+	UNIQUE (digest)
+);
+CREATE TABLE grants (
+	task BIGINT NOT NULL, 
+	node VARCHAR(42) NOT NULL, 
+	round BIGINT NOT NULL, 
+	token BIGINT NOT NULL, 
+	max_bytes BIGINT NOT NULL, 
+	files JSON NOT NULL, 
+	PRIMARY KEY (task, node)
+);
+CREATE TABLE idempotency_keys (
+	scope VARCHAR(64) NOT NULL, 
+	claim VARCHAR(32) NOT NULL, 
+	account VARCHAR(250) NOT NULL, 
+	fingerprint VARCHAR(64) NOT NULL, 
+	claimed_unix_s BIGINT NOT NULL, 
+	status BIGINT, 
+	headers JSON NOT NULL, 
+	body BLOB, 
+	PRIMARY KEY (scope)
+);
+CREATE TABLE names (
+	subject VARCHAR(66) NOT NULL, 
+	name VARCHAR(100) NOT NULL, 
+	PRIMARY KEY (subject)
+);
+CREATE TABLE outbox (
+	id INTEGER NOT NULL, 
+	"key" VARCHAR(200) NOT NULL, 
+	kind VARCHAR(20) NOT NULL, 
+	task BIGINT, 
+	round BIGINT, 
+	node VARCHAR(42), 
+	payload JSON NOT NULL, 
+	status VARCHAR(10) NOT NULL, 
+	attempts BIGINT NOT NULL, 
+	created_unix_s BIGINT NOT NULL, 
+	changed_unix_s BIGINT NOT NULL, 
+	sender VARCHAR(42), 
+	nonce BIGINT, 
+	position BIGINT, 
+	transaction_hash VARCHAR(66), 
+	gas_used BIGINT NOT NULL, 
+	block_number BIGINT, 
+	block_hash VARCHAR(66), 
+	is_final BOOLEAN NOT NULL, 
+	error VARCHAR(500), 
+	correlation_id VARCHAR(64), 
+	is_charged BOOLEAN NOT NULL, 
+	PRIMARY KEY (id), 
+	CONSTRAINT uq_outbox_key UNIQUE ("key"), 
+	CONSTRAINT uq_outbox_slot UNIQUE (sender, nonce, position)
+);
+CREATE TABLE passkeys (
+	id INTEGER NOT NULL PRIMARY KEY AUTOINCREMENT, 
+	user INTEGER NOT NULL, 
+	name VARCHAR(100) NOT NULL, 
+	credential BLOB NOT NULL, 
+	public_key BLOB NOT NULL, 
+	sign_count BIGINT NOT NULL, 
+	created_unix_s BIGINT NOT NULL, 
+	used_unix_s BIGINT, 
+	issuers JSON NOT NULL, 
+	FOREIGN KEY(user) REFERENCES users (id) ON DELETE CASCADE, 
+	UNIQUE (credential)
+);
+CREATE TABLE policies (
+	node VARCHAR(42) NOT NULL, 
+	version BIGINT NOT NULL, 
+	digest VARCHAR(66) NOT NULL, 
+	canonical TEXT NOT NULL, 
+	reported_unix_s BIGINT NOT NULL, 
+	PRIMARY KEY (node, version)
+);
+CREATE TABLE round_aggregates (
+	"key" VARCHAR(100) NOT NULL, 
+	inputs_digest VARCHAR(66) NOT NULL, 
+	digest VARCHAR(66) NOT NULL, 
+	is_announced BOOLEAN NOT NULL, 
+	voter_metric JSON, 
+	PRIMARY KEY ("key")
+);
+CREATE TABLE rpc_endpoint_health (
+	position BIGINT NOT NULL, 
+	name VARCHAR(40) NOT NULL, 
+	head BIGINT, 
+	checked_unix_s BIGINT NOT NULL, 
+	fault VARCHAR(300), 
+	is_disputed BOOLEAN NOT NULL, 
+	PRIMARY KEY (position)
+);
+CREATE TABLE sent_notices (
+	digest VARCHAR(66) NOT NULL, 
+	day BIGINT NOT NULL, 
+	PRIMARY KEY (digest)
+);
+CREATE TABLE sessions (
+	kind VARCHAR(10) NOT NULL, 
+	token INTEGER, 
+	opened_unix_s BIGINT NOT NULL, 
+	user INTEGER, 
+	passkey BIGINT, 
+	id INTEGER NOT NULL PRIMARY KEY AUTOINCREMENT, 
+	secret_hash VARCHAR(64) NOT NULL, 
+	name VARCHAR(100) NOT NULL, 
+	role VARCHAR(20) NOT NULL, 
+	node VARCHAR(42), 
+	operations JSON, 
+	expires_unix_s BIGINT NOT NULL, 
+	issuers JSON NOT NULL, 
+	FOREIGN KEY(token) REFERENCES api_tokens (id) ON DELETE CASCADE, 
+	FOREIGN KEY(user) REFERENCES users (id) ON DELETE CASCADE, 
+	UNIQUE (secret_hash)
+);
+CREATE TABLE sites (
+	node VARCHAR(42) NOT NULL, 
+	name VARCHAR(100) NOT NULL, 
+	problem VARCHAR(20), 
+	since_unix_s BIGINT NOT NULL, 
+	certificate_expires_unix_s BIGINT, 
+	summary TEXT, 
+	summary_unix_s BIGINT, 
+	version VARCHAR(50), 
+	PRIMARY KEY (node, name)
+);
+CREATE TABLE spec_metadata (
+	spec_digest VARCHAR(66) NOT NULL, 
+	purpose TEXT, 
+	requested_nodes JSON NOT NULL, 
+	source_digest VARCHAR(66), 
+	task_template JSON, 
+	plugin_digest VARCHAR(66), 
+	probes_digest VARCHAR(66), 
+	PRIMARY KEY (spec_digest)
+);
+CREATE TABLE task_reports (
+	spec_digest VARCHAR(66) NOT NULL, 
+	task BIGINT NOT NULL, 
+	node VARCHAR(42) NOT NULL, 
+	decided_unix_s BIGINT NOT NULL, 
+	report JSON NOT NULL, 
+	PRIMARY KEY (spec_digest, task, node)
+);
+CREATE TABLE task_starts (
+	task BIGINT NOT NULL, 
+	PRIMARY KEY (task)
+);
+CREATE TABLE task_waits (
+	task BIGINT NOT NULL, 
+	party VARCHAR(10) NOT NULL, 
+	node VARCHAR(42) NOT NULL, 
+	cause VARCHAR(40) NOT NULL, 
+	since_unix_s BIGINT NOT NULL, 
+	is_announced BOOLEAN NOT NULL, 
+	PRIMARY KEY (task, party, node, cause)
+);
+CREATE TABLE template_statistics (
+	spec_digest VARCHAR(66) NOT NULL, 
+	node VARCHAR(42) NOT NULL, 
+	reported_unix_s BIGINT NOT NULL, 
+	statistics JSON NOT NULL, 
+	PRIMARY KEY (spec_digest, node)
+);
+CREATE TABLE transactions (
+	id INTEGER NOT NULL, 
+	hash VARCHAR(66) NOT NULL, 
+	sender VARCHAR(42) NOT NULL, 
+	nonce BIGINT NOT NULL, 
+	raw BLOB NOT NULL, 
+	max_wei VARCHAR(78) NOT NULL, 
+	tip_wei VARCHAR(78) NOT NULL, 
+	signed_unix_s BIGINT NOT NULL, 
+	PRIMARY KEY (id), 
+	CONSTRAINT uq_transactions_hash UNIQUE (hash)
+);
+CREATE TABLE users (
+	id INTEGER NOT NULL PRIMARY KEY AUTOINCREMENT, 
+	sign_in_method VARCHAR(10) NOT NULL, 
+	subject VARCHAR(255) NOT NULL, 
+	name VARCHAR(100) NOT NULL, 
+	role VARCHAR(20) NOT NULL, 
+	node VARCHAR(42), 
+	seen_unix_s BIGINT, 
+	CONSTRAINT uq_users UNIQUE (sign_in_method, subject)
+);
+CREATE TABLE validation_reports (
+	task BIGINT NOT NULL, 
+	model_digest VARCHAR(66) NOT NULL, 
+	node VARCHAR(42) NOT NULL, 
+	report_digest VARCHAR(66) NOT NULL, 
+	report TEXT NOT NULL, 
+	PRIMARY KEY (task, model_digest, node)
+);
+CREATE TABLE validations (
+	task BIGINT NOT NULL, 
+	model_digest VARCHAR(66) NOT NULL, 
+	report_digests JSON NOT NULL, 
+	summary JSON NOT NULL, 
+	result TEXT NOT NULL, 
+	PRIMARY KEY (task, model_digest)
+);
+CREATE TABLE withdrawals (
+	id INTEGER NOT NULL, 
+	node VARCHAR(42) NOT NULL, 
+	task BIGINT NOT NULL, 
+	first_round BIGINT NOT NULL, 
+	records BIGINT NOT NULL, 
+	reported_unix_s BIGINT NOT NULL, 
+	remedy VARCHAR(20), 
+	next_task BIGINT, 
+	reason TEXT, 
+	remedied_unix_s BIGINT, 
+	PRIMARY KEY (id)
+);
+CREATE TABLE work_evidence (
+	task BIGINT NOT NULL, 
+	agreements JSON NOT NULL, 
+	summary JSON NOT NULL, 
+	PRIMARY KEY (task)
+);
+CREATE TABLE worker_lease (
+	id BIGINT NOT NULL, 
+	holder VARCHAR(100) NOT NULL, 
+	fence BIGINT NOT NULL, 
+	expires_unix_s BIGINT NOT NULL, 
+	PRIMARY KEY (id)
+);
+CREATE INDEX ix_audit_log_task ON audit_log (task);
+CREATE INDEX ix_audit_log_principal ON audit_log (principal);
+CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
+CREATE INDEX ix_audit_log_node ON audit_log (node);
+CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
+CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
+CREATE INDEX ix_grants_token ON grants (token);
+CREATE INDEX ix_chain_documents_block ON chain_documents (block);
+CREATE UNIQUE INDEX ix_chain_documents_current ON chain_documents (kind, "key") WHERE replaced_block IS NULL;
+CREATE INDEX ix_chain_documents_replaced ON chain_documents (replaced_block) WHERE replaced_block IS NOT NULL;
+CREATE INDEX ix_chain_labels_block ON chain_labels (block);
+CREATE INDEX ix_chain_labels_key ON chain_labels (label, "key");
+CREATE INDEX ix_outbox_round ON outbox (task, round);
+CREATE INDEX ix_outbox_status ON outbox (status);
+CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
+CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
+CREATE INDEX ix_outbox_block_number ON outbox (block_number);
+CREATE INDEX ix_transactions_slot ON transactions (sender, nonce);
+CREATE INDEX ix_event_stream_round ON event_stream (task, round);
+CREATE INDEX ix_enrolments_node ON enrolments (node);
+CREATE INDEX ix_withdrawals_node ON withdrawals (node);
+CREATE INDEX ix_idempotency_keys_claimed_unix_s ON idempotency_keys (claimed_unix_s);
+CREATE INDEX ix_idempotency_keys_account ON idempotency_keys (account);
+CREATE INDEX ix_flower_runs_round ON flower_runs (task, round);
+CREATE INDEX ix_sessions_token ON sessions (token);
+CREATE INDEX ix_sessions_user ON sessions (user);
+CREATE INDEX ix_passkeys_user ON passkeys (user);
+DELETE FROM "sqlite_sequence";
+INSERT INTO "sqlite_sequence" VALUES('api_tokens',3);
+INSERT INTO "sqlite_sequence" VALUES('event_stream',2);
+COMMIT;
+PRAGMA user_version = 0;
