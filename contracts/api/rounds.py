@@ -1,6 +1,7 @@
 """Schemas for a round, the messages that nodes submitted in it, and comments."""
 
 from collections.abc import Collection
+from operator import not_
 from statistics import median_low, mode
 from typing import Annotated, Literal
 
@@ -124,15 +125,18 @@ class MetricValue(BaseModel):
 
 
 class VoterMetric(MetricValue):
-    """A model's main metric, such as `auroc` or `accuracy`, with its 95% interval. It decides nothing.
+    """A model's main metric, such as `auroc` or `accuracy`, with its 95% interval. It enters no vote.
 
     Voters measure it on the task's probe records, or on their hospitals' held-out records. `initial` is the
-    initial adapter's result on the same records, if the round started from that.
+    initial adapter's result on the same records, if the round started from that. `trivial` is the result of
+    the best constant prediction. With `has_noise`, they carry privacy noise, which the interval covers.
     """
 
     name: Annotated[str, Field(pattern=r"^\w{1,64}$")]
     source: Literal["probes", "heldout"]
     initial: MetricValue | None = None
+    trivial: FiniteFloat | None = Field(None, exclude_if=lambda value: value is None)
+    has_noise: bool = Field(False, exclude_if=not_)
 
     def with_initial(self, initial: "VoterMetric | None") -> "VoterMetric":
         """Return a copy with the initial adapter's result, if there is one of the same metric."""
