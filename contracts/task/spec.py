@@ -241,6 +241,16 @@ class TaskSpec(SpecModel):
         return {"train": self.masks_updates, "evaluate": masks_votes}.get(job_kind, False)
 
     @property
+    def has_noisy_votes(self) -> bool:
+        """Whether voters test proposals on held-out patients with noise, and measure each new model on them.
+
+        The `max_votes` of an earlier format paid for another kind of vote, which no site runs.
+        """
+        is_paid = self.privacy is not None and self.privacy.max_votes > 0
+        is_earlier = self.schema_version in ("collegium.task/2", "collegium.task/3")
+        return is_paid and self.probes is None and not is_earlier
+
+    @property
     def votes_on_patients(self) -> bool:
         """Whether voters score on their held-out patients.
 
