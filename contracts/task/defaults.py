@@ -9,7 +9,7 @@ from typing import Any
 
 from contracts.aggregation.spec import COORDINATE_WISE_RULES
 from contracts.task.compatibility import Feature, find_conflict
-from contracts.task.privacy import DEFAULT_DELTA, SPARE_ROUNDS
+from contracts.task.privacy import SPARE_ROUNDS, fit_delta
 from contracts.task.tags import Tags, get_tags
 
 DraftSettings = Mapping[str, Any]
@@ -36,6 +36,8 @@ _SAMPLE_RATE, _MAX_BATCH_SIZE = 0.4, 4096
 _LANGUAGE_SAMPLE_RATE = 0.2
 """Half the time, for a sixth more noise."""
 _MIN_PRIVATE_STEPS = 10
+_LARGEST_HOSPITAL_FACTOR, _MIN_LARGEST_HOSPITAL = 40, 100_000
+"""δ leaves room for a hospital of this size. At ε = 8, a tenth of a δ costs at most 9% more noise."""
 
 
 def get_setting(settings: DraftSettings, path: str, default: Any = None) -> Any:
@@ -94,11 +96,16 @@ def recommend_settings(given: DraftSettings, hospital_size: int) -> dict[str, An
     return settings
 
 
-def recommend_budget(given: DraftSettings, rounds: int) -> dict[str, Any]:
+def recommend_delta(hospital_size: int) -> float:
+    """Return a δ that also suits hospitals with far more patients than the typical one."""
+    return fit_delta(max(_MIN_LARGEST_HOSPITAL, _LARGEST_HOSPITAL_FACTOR * hospital_size))
+
+
+def recommend_budget(given: DraftSettings, rounds: int, hospital_size: int) -> dict[str, Any]:
     """Return δ, and the numbers of steps and jobs that a private task's noise must cover."""
     spare_rounds = SPARE_ROUNDS if get_setting(given, "training.gradient_averaging") else 0
     return {
-        "delta": DEFAULT_DELTA,
+        "delta": recommend_delta(max(hospital_size, int(_get_number(given, "privacy.hospital_size", 1)))),
         "max_steps": _get_number(given, "training.steps", 1) * (rounds + spare_rounds),
         "max_statistics": 2,
         # Noise that the author has fixed may not cover any.

@@ -26,7 +26,7 @@ from contracts.task.defaults import (
     recommend_budget,
     recommend_settings,
 )
-from contracts.task.privacy import MAX_NOISE, DifferentialPrivacy
+from contracts.task.privacy import MAX_NOISE, DifferentialPrivacy, find_delta_violation
 from contracts.task.probes import NO_SCORES_NOTICE
 from contracts.task.spec import PLACEHOLDER_PURPOSE, TaskSpec
 from contracts.versions import TASK_SPEC
@@ -180,7 +180,7 @@ class Draft(BaseModel):
             _put(spec, "training.schedule.rounds", rounds)
         if spec.get("privacy"):
             noise = dict.fromkeys(_list_noise_keys(spec), MAX_NOISE)
-            _fill(spec, {"privacy": recommend_budget(spec, rounds) | noise})
+            _fill(spec, {"privacy": recommend_budget(spec, rounds, self.hospital_size or 1) | noise})
         for decimal, integer in _DECIMALS.items():
             if (value := _take(spec, decimal)) is not None:
                 if type(value) not in (int, float) or not math.isfinite(value * 1e6):
@@ -190,7 +190,12 @@ class Draft(BaseModel):
 
     def to_spec(self) -> TaskSpec:
         """Validate the result of `expand`. Raises `InvalidTaskSpecError`."""
-        return TaskSpec.parse(json.dumps(self.expand()).encode())
+        privacy = (spec := TaskSpec.parse(json.dumps(self.expand()).encode())).privacy
+        if privacy and (
+            problem := find_delta_violation(privacy.delta, self.hospital_size or 0, privacy.unit)
+        ):
+            raise InvalidTaskSpecError(f"privacy/delta: {problem}; omit it, so that it follows hospital_size")
+        return spec
 
     def to_terms(self, spec: TaskSpec) -> Terms:
         """Return the on-chain terms for this draft's spec. Raises `InvalidTermsError`."""

@@ -8,7 +8,9 @@ from pydantic import Field
 
 from contracts.spec_model import SpecModel
 
-DEFAULT_DELTA = 1e-5
+MIN_DELTA = 1e-10
+MAX_DELTA_SUM = 0.1
+"""The limit of δ × patients. At 1, a task could publish a patient's records and still keep its guarantee."""
 MIN_NOISE, MAX_NOISE = 0.3, 1e5
 SPARE_ROUNDS = 1
 """Budget that a task with shared noise keeps for repeated steps. Other tasks replay their updates instead."""
@@ -16,8 +18,23 @@ SPARE_ROUNDS = 1
 PrivacyUnit = Literal["patient", "record"]
 """Neighboring data sets differ by all records of one patient, or by one record and its copies."""
 TargetEpsilon = Annotated[float, Field(ge=0.1, le=50)]
-TargetDelta = Annotated[float, Field(ge=1e-10, le=1e-3)]
+TargetDelta = Annotated[float, Field(ge=MIN_DELTA, le=1e-3)]
 NoiseMultiplier = Annotated[float, Field(ge=MIN_NOISE, le=MAX_NOISE)]
+
+
+def fit_delta(units: int) -> float:
+    """Return the largest power of ten that is a small enough δ for this many patients or records."""
+    return max(MIN_DELTA, float(f"1e-{math.ceil(math.log10(round(units / MAX_DELTA_SUM)))}"))
+
+
+def find_delta_violation(delta: float, units: int, unit: PrivacyUnit) -> str | None:
+    """Return an explanation if δ is too large for a hospital with this many patients or records."""
+    if units <= round(MAX_DELTA_SUM / delta):
+        return None
+    return (
+        f"δ = {delta:g} is too large for {units:,} {unit}s: δ × {unit}s may be at most {MAX_DELTA_SUM:g}, "
+        f"as with δ = {fit_delta(units):g}"
+    )
 
 
 class DifferentialPrivacy(SpecModel):
@@ -29,7 +46,7 @@ class DifferentialPrivacy(SpecModel):
     Attributes:
         unit: The unit of privacy.
         epsilon: The ε of the whole task, at each hospital.
-        delta: Its δ.
+        delta: Its δ. A hospital refuses the task if δ × its patients exceeds 0.1.
         sample_rate: The probability with which a step includes each patient.
         noise_multiplier: The noise of a step.
         max_steps: The steps that a hospital takes in all rounds together.

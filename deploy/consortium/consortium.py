@@ -31,10 +31,12 @@ from tier_local.learning.data.records import (
     TEST_FILE,
     TRAINING_FILE,
     count_lines,
+    count_stored_units,
     read_records,
     read_records_by_line,
 )
-from tier_local.site.policy.schema import VALIDATION_USES, Policy, read_policy
+from tier_local.site.policy.budgets import find_delta_refusal
+from tier_local.site.policy.schema import ROOT_DATASET, VALIDATION_USES, Policy, read_policy
 from tier_local.site.simulated import (
     DEFAULT_APPROVAL,
     ApprovalOptions,
@@ -253,7 +255,7 @@ class Consortium:
         """Check, without training, that all records fit the task and that enough networks can propose.
 
         Raises:
-            InvalidInputError: A record is invalid, or there are too few networks.
+            InvalidInputError: A record is invalid, there are too few networks, or δ is too large.
         """
         rule = self.task.spec.aggregation
         needed = max(MIN_NETWORKS, rule.min_contributions)
@@ -264,6 +266,8 @@ class Consortium:
         for folders in self.training_folders.values():
             for folder in folders.values():
                 read_records(folder / TRAINING_FILE, self.task.spec.data)
+        for network in self.networks:
+            self._require_small_delta(network)
 
     def require_test_records(self) -> None:
         """Raise `InvalidInputError` unless every hospital has test records on which to compare its models."""
@@ -275,6 +279,15 @@ class Consortium:
                     raise InvalidInputError(
                         f"{network}/{site} needs test records to personalize: {error}"
                     ) from None
+
+    def _require_small_delta(self, network: str) -> None:
+        if (privacy := self.task.spec.privacy) is None:
+            return
+        for site, policy in self.read_policies(network).items():
+            units = count_stored_units(self.data_folders[network][site], privacy.unit)
+            refusal = find_delta_refusal(privacy, units)
+            if refusal and not policy.get_dataset(ROOT_DATASET).privacy_waived:
+                raise InvalidInputError(f"{network}/{site} would refuse the task: {refusal.detail}")
 
     def _explain_no_vote(self, network: str, sites: Collection[str]) -> str | None:
         spec, strata, policies = self.task.spec, Counter[int](), self.read_policies(network)

@@ -83,7 +83,9 @@ def draft(
     epsilon: Annotated[
         float | None, typer.Option(help="The ε of differential privacy. Implies --private. Default: 8.")
     ] = None,
-    delta: Annotated[float | None, typer.Option(help="Its δ. Default: 1e-5.")] = None,
+    delta: Annotated[
+        float | None, typer.Option(help="Its δ. Default: 1e-6, or less for a large hospital_size.")
+    ] = None,
     secure_aggregation: Annotated[
         bool, typer.Option("--secure-aggregation", help="Show each network's server only sums.")
     ] = False,

@@ -20,6 +20,7 @@ from contracts.task import TaskSpec
 from tier_local.learning.data.records import hash_record_files, hash_record_lines, hash_record_mixtures
 from tier_local.site.checkpoints import delete_checkpoints
 from tier_local.site.policy.approval import list_offered_tasks, replace_policy, with_dataset, without_grants
+from tier_local.site.policy.budgets import find_delta_refusal
 from tier_local.site.policy.schema import Dataset, Policy, find_privacy_gap, find_privacy_refusal, read_policy
 from tier_local.site.settings import SiteFile
 
@@ -105,6 +106,12 @@ class DatasetProtection:
         else:
             dataset = dataset.restrict_to(records_digest)
         self._require_fit(policy, dataset, spec)
+
+    def require_small_delta(self, policy: Policy, spec: TaskSpec, units: int) -> None:
+        """Raise `MachineStateError` if a task's δ is too large for this many patients or records."""
+        refusal = find_delta_refusal(spec.privacy, units)
+        if refusal and not policy.get_dataset(self.name).privacy_waived:
+            raise MachineStateError(refusal.detail, "delta_too_large")
 
     def describe_waiver(self) -> Waiver:
         """Return what the hospital must read before it waives differential privacy."""

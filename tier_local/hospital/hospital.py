@@ -1045,7 +1045,10 @@ class Hospital:
         if hashes or choices.one_row_per_person:
             # If visits passed for people, ε would hold per visit, and an opt-out would find only one.
             require_known_patients(checked.layouts, one_row_per_person=not hashes)
-        validates_only = self.read_policy().validates_only(spec.digest)
+        is_per_patient = spec.privacy is not None and spec.privacy.unit == "patient"
+        units = len(set(hashes)) if is_per_patient else len(checked.lines)
+        dataset.require_small_delta(policy := self.read_policy(), spec, units)
+        validates_only = policy.validates_only(spec.digest)
         split, files = split_lines(
             checked, hashes, isolates_patients=spec.isolates_patients, allow_empty=validates_only
         )
@@ -1087,6 +1090,8 @@ class Hospital:
         (dataset := self.get_protection(name)).require_fit(policy, spec)
         if hash_record_files(folder := dataset.folder) is None:
             return
+        if with_values and spec.privacy is not None:
+            dataset.require_small_delta(policy, spec, self._open(folder).count_units(spec.privacy.unit))
         lines = self._open(folder).read_unparsed() if with_values else ()
         if reasons := find_misfits(spec, lines, self._read_provenance(name, folder)):
             raise MachineStateError(

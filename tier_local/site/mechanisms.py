@@ -27,6 +27,7 @@ from tier_local.learning.training.task_model import AnyExample
 from tier_local.privacy.accounting import find_epsilon_violation
 from tier_local.privacy.noise import Patients
 from tier_local.site.policy import consent, vote_groups
+from tier_local.site.policy.budgets import find_delta_refusal, round_down_count
 from tier_local.site.policy.egress import EgressEvent, EgressLog
 from tier_local.site.policy.privacy_budget import TaskAccount, needs_recovery
 from tier_local.site.policy.schema import Policy
@@ -179,6 +180,12 @@ class _Private(Mechanism):
             self._open_account(policy, log).require(self._scope.use, count)
         if self._settings.unit == "patient" and not RecordStore(self._scope).names_patients():
             raise PolicyRefusalError(Rule.PRIVACY, "register the records with a patient column")
+        # The server sees a refusal, so it follows the rounded count of all patients, usable or not.
+        units = round_down_count(
+            RecordStore(self._scope).count_units(self._settings.unit), policy.min_group_records
+        )
+        if (refusal := find_delta_refusal(self._settings, units)) and not self._scope.has_waiver(policy):
+            raise refusal
 
     def select(self, read: Callable[[Part], SiteDataset], begin: Callable[[int], object]) -> Selection:
         # A refusal has no noise, so it must not depend on how many records the task finds usable.

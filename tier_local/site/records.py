@@ -8,6 +8,7 @@ from typing import Literal
 
 from contracts.digests import sha256_digest
 from contracts.job import JobKind
+from contracts.task.privacy import PrivacyUnit
 from tier_local.common.errors import InvalidInputError, PolicyRefusalError
 from tier_local.common.rules import Rule
 from tier_local.learning.data.records import (
@@ -19,6 +20,7 @@ from tier_local.learning.data.records import (
     Record,
     count_lines,
     count_records,
+    count_stored_units,
     names_patients,
     read_file_version,
     read_json_lines,
@@ -139,6 +141,10 @@ class InventoryPermit:
         """Count the records of one file. Raises `InvalidInputError` if it is unreadable or malformed."""
         return count_records(self._folder / name)
 
+    def count_units(self, unit: PrivacyUnit) -> int:
+        """Count the patients or the records of all files that are readable."""
+        return count_stored_units(self._folder, unit)
+
     def read_lines(self, name: str) -> dict[int, Record]:
         """Return the records of one file by line number. Raises as `count` does."""
         return read_records_by_line(self._folder / name)
@@ -167,6 +173,10 @@ class RecordStore:
         lines = sum(map(count_lines, self._list_files()))
         self._scope.has_opened_records = True
         return lines
+
+    def count_units(self, unit: PrivacyUnit) -> int:
+        """Count the data set's patients or records, like `count_lines` whether or not they fit the task."""
+        return count_stored_units(self._site.data_folder, unit)
 
     def names_patients(self) -> bool:
         """Return whether the job's files were registered with a patient column."""

@@ -9,7 +9,7 @@ from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable
 from typing import Generic, TypeVar
 
-from contracts.task.privacy import PrivacyUnit
+from contracts.task.privacy import PrivacyUnit, find_delta_violation
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.identifiers import match_patterns
 
@@ -72,10 +72,10 @@ def sum_records(records: Counter[Hashable]) -> int:
     return sum(min(count, limit) for count in records.values())
 
 
-def require_small_delta(delta: float, units: int, unit: PrivacyUnit) -> None:
-    """Raise `InvalidInputError` if a task with this δ could publish one of so many patients or records."""
-    if delta * units >= 1:
-        raise InvalidInputError(f"with {units} {unit}s, δ must be well below {1 / units:.0e}; pass --delta")
+def require_small_delta(delta: float | None, units: int, unit: PrivacyUnit) -> None:
+    """Raise `InvalidInputError` if the user's δ is too large for a hospital with so many units."""
+    if delta and (problem := find_delta_violation(delta, units, unit)):
+        raise InvalidInputError(f"{problem}; lower --delta, or omit it")
 
 
 def require_enough_patients(patients: int, rejected: Counter[str]) -> None:

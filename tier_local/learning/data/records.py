@@ -323,7 +323,17 @@ def export_record(record: Record, data: Data) -> dict[str, Any]:
 
 def names_patients(path: Path) -> bool:
     """Return whether any line of a file names its patient. Raises `InvalidInputError` if it is unreadable."""
-    return _scan_file(path, read_file_version(path)).names_patients
+    return _scan_file(path, read_file_version(path)).patients > 0
+
+
+def count_stored_units(folder: Path, unit: PrivacyUnit) -> int:
+    """Count a data set's patients or records without parsing a line. Unreadable files count as empty."""
+    count = 0
+    for file in map(folder.joinpath, RECORD_FILES):
+        with suppress(InvalidInputError):
+            scan = _scan_file(file, read_file_version(file))
+            count += scan.lines if unit == "record" else scan.patients + scan.unnamed
+    return count
 
 
 def read_file_version(path: Path) -> FileVersion:
@@ -338,13 +348,19 @@ def read_file_version(path: Path) -> FileVersion:
 
 class _Scan(NamedTuple):
     lines: int
-    names_patients: bool
+    patients: int
+    unnamed: int
+    """The lines that name no patient."""
 
 
 @lru_cache(maxsize=64)
 def _scan_file(path: Path, _version: FileVersion) -> _Scan:
-    found = _read(path, lambda line: bool(re.search(rb'"patient"\s*:\s*"[0-9a-f]{32}"', line)))
-    return _Scan(len(found), any(found.values()))
+    def find_patient(line: bytes) -> bytes:
+        found = re.search(rb'"patient"\s*:\s*"([0-9a-f]{32})"', line)
+        return found[1] if found else b""
+
+    patients = list(_read(path, find_patient).values())
+    return _Scan(len(patients), len({*patients} - {b""}), patients.count(b""))
 
 
 def hash_record_files(folder: Path) -> str | None:

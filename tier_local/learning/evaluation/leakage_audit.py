@@ -25,7 +25,7 @@ from contracts.adapter.manifest import Buffer, Tensors
 from contracts.digests import digest_chunks
 from contracts.protocol.terms import DEFAULT_ROUNDS
 from contracts.task import TaskSpec
-from contracts.task.privacy import DEFAULT_DELTA, PrivacyUnit
+from contracts.task.privacy import PrivacyUnit
 from contracts.task.training import BUILTIN_TRAINER
 from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError, JobFailedError
@@ -44,6 +44,8 @@ MIN_TARGETS, MAX_TARGETS = 40, 1000
 DEFAULT_CANARY_COPIES = (1,) * 24 + (4,) * 8
 _MAX_RECORDS_PER_TARGET = 8
 _MAX_SECRET_TOKENS = 16
+_PLAIN_DELTA = 1e-5
+"""The δ of the lower bound on ε for a task without differential privacy."""
 
 
 class AuditResult(BaseModel):
@@ -192,7 +194,7 @@ class LeakageAudit:
         scores = attacks.score_membership(self._base_losses, losses_N)
         roc = max((attacks.compute_roc(each, is_member_N) for each in scores), key=lambda each: each.auc)
         members, non_members = int(is_member_N.sum()), int((~is_member_N).sum())
-        delta = DEFAULT_DELTA if self._spec.privacy is None else self._spec.privacy.delta
+        delta = _PLAIN_DELTA if self._spec.privacy is None else self._spec.privacy.delta
         return AuditResult(
             unit=self._unit,
             rounds=rounds,

@@ -19,12 +19,12 @@ from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.data import Data
 from contracts.task.defaults import DraftSettings, get_setting
-from contracts.task.privacy import DEFAULT_DELTA
 from contracts.validation.statistics import MetricSums
 from tier_local.common.errors import InvalidInputError, is_out_of_memory, redact_error
 from tier_local.learning.data.layout import Layout
 from tier_local.learning.data.records import InvalidRecordError, Message, Record
 from tier_local.learning.data.row_files import RowFile
+from tier_local.learning.data.tables import PooledTable
 from tier_local.learning.training.scoring import MAX_LOSS_NATS
 from tier_local.learning.training.task_model import LOSS, ExampleT, ModelLoader, ProgressCallback, Scores
 
@@ -193,7 +193,7 @@ class DraftRequest:
         dictionary: The keys of the data dictionary that the user has chosen, by column.
         subgroups: The user's entries of `data.subgroups`. An empty one gets the sample's categories.
         earlier_task: The task whose model is continued, if it is known.
-        delta: The δ of a private task.
+        delta: The δ of a private task, if the user has chosen it.
     """
 
     settings: DraftSettings
@@ -209,7 +209,13 @@ class DraftRequest:
     dictionary: Mapping[str, dict[str, Any]] = field(default_factory=dict)
     subgroups: Mapping[str, dict[str, Any]] = field(default_factory=dict)
     earlier_task: TaskSpec | None = None
-    delta: float = DEFAULT_DELTA
+    delta: float | None = None
+
+    @property
+    def sites(self) -> int:
+        """The number of hospitals that the files' site column names; 0 without one."""
+        pooled = (each for each in self.files if isinstance(each, PooledTable))
+        return len({name for file in pooled for name in file.sites.values()})
 
     @property
     def has_own_trainer(self) -> bool:

@@ -31,7 +31,7 @@ from contracts.task.defaults import (
     merge_settings,
 )
 from contracts.task.draft import WAIVER_NOTICE, Draft
-from contracts.task.privacy import DEFAULT_DELTA, TargetDelta, TargetEpsilon
+from contracts.task.privacy import TargetDelta, TargetEpsilon
 from contracts.task.probes import NO_SCORES_NOTICE
 from contracts.task.proposal import get_proposal_format
 from contracts.task.spec import PLACEHOLDER_NAME
@@ -138,7 +138,7 @@ def draft(
         private: Whether to train with differential privacy. Default: yes. Without it, each hospital has
             to waive differential privacy for its data set.
         epsilon: Its ε, per patient; per record without a patient column. Implies `private`. Default: 8.
-        delta: Its δ. Default: 1e-5.
+        delta: Its δ. Default: 1e-6, or less if `hospital_size` is above 2,500.
         secure_aggregation: Show each network's server only sums.
         probes: Public or synthetic records in the form of `data`, on which voters score proposals. Every
             network gets up to 1,024 of them, or 256 with a base model. Without any, a private task survives
@@ -273,7 +273,7 @@ def draft(
         dictionary=entries,
         subgroups=groups,
         earlier_task=start.task if start else None,
-        delta=delta or DEFAULT_DELTA,
+        delta=delta,
     )
     with as_invalid_input(ProtocolError):
         if installed:
@@ -294,12 +294,13 @@ def draft(
         suggest = load_drafter(kind or DEFAULT_KIND, folder, installed)
         settings = merge_settings(settings, suggest(replace(request, settings=settings, model_folder=folder)))
         patients = settings.pop("patients", settings["hospital_size"])
+        settings["hospital_size"] = _divide_among_sites(settings["hospital_size"], request)
         if start is not None:
             settings = _continue_from(start, settings, warn, freeze_a=freeze_a)
         if positive_label is not None or not (start and start.task):
             settings = _order_labels(settings, positive_label, warn)
         if epsilon is not None:
-            settings = _add_privacy(settings, cache, files, epsilon, delta, warn)
+            settings = _add_privacy(settings, cache, request, epsilon)
         if model and not freeze_a:
             rate = settings["training"]["learning_rate"]
             settings["training"]["learning_rate"] = (
@@ -309,20 +310,18 @@ def draft(
             settings = config.apply(settings, get_context_length(folder), warn, has_model=has_model)
         if precision is not None:
             settings = merge_settings(settings, {"base_model": {"precision": precision}})
-        sites = {name for file in files if isinstance(file, PooledTable) for name in file.sites.values()}
-        size = max(1, settings["hospital_size"] // max(1, len(sites)))
-        settings = merge_settings(settings, {"hospital_size": size, "columns": {"site": site}})
+        settings = merge_settings(settings, {"columns": {"site": site}})
         settings = packaged.fit(settings) if packaged else settings
         task = Task((parsed := Draft.parse(settings)).shorten().settings, cache)
         if config is not None and epsilon is None:
-            config.warn_of_step_limits(parsed.to_spec().training, size, warn)
+            config.warn_of_step_limits(parsed.to_spec().training, settings["hospital_size"], warn)
     if folder is not None and (spec := parsed.to_spec()).data.tags.generates_text:
         require_no_overflow(load_config(folder), spec.base_model.precision)
     _require_start_fits(task, folder)
     if probes is not None or public_sample:
         task = add_probes(task, data if probe_files is None else probe_files, warn)
     task = _plan_transfers(task, folder, warn)
-    task = _plan_validation(task, patients, len(sites), warn)
+    task = _plan_validation(task, patients, request.sites, warn)
     _report(task, warn)
     return task
 
@@ -578,23 +577,22 @@ def _install(plugin: Path, cache: Path, progress: Callable[[str], None]) -> Plug
         return install_plugin(read_wheel(wheel), cache, progress)
 
 
+def _divide_among_sites(count: int, request: DraftRequest) -> int:
+    return max(1, count // max(1, request.sites))
+
+
 def _add_privacy(
-    settings: DraftSettings,
-    cache: Path,
-    files: list[RowFile],
-    epsilon: float,
-    delta: float | None,
-    warn: Callable[[str], None],
+    settings: DraftSettings, cache: Path, request: DraftRequest, epsilon: float
 ) -> dict[str, Any]:
     """Add a guarantee, and drop the suggestions for which a private task has its own recommendations."""
     kind = (task := Task(settings, cache)).load_kind()
-    units, unit, contradictions = survey_data(kind, files, task.columns)
+    units, unit, contradictions = survey_data(kind, request.files, task.columns)
     for each in contradictions:
-        warn(f"warning: registration would refuse this data: {each}")
-    require_small_delta(delta or DEFAULT_DELTA, units, unit)
+        request.warn(f"warning: registration would refuse this data: {each}")
+    require_small_delta(request.delta, size := _divide_among_sites(units, request), unit)
     changes = {
-        "hospital_size": units,
-        "privacy": {"epsilon": epsilon, "delta": delta, "unit": unit},
+        "hospital_size": size,
+        "privacy": {"epsilon": epsilon, "delta": request.delta, "unit": unit},
         "training": {"epochs": None, "batch_size": None},
         "min_improvement": None,
     }

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from contracts.job import JobKind
 from contracts.protocol.settlement import ABORTS_UNTIL_PAUSE
 from contracts.task import TaskSpec
+from contracts.task.privacy import DifferentialPrivacy, find_delta_violation
 from contracts.task.training import StepRange
 from tier_local.common.errors import PolicyRefusalError
 from tier_local.common.rules import Rule
@@ -50,6 +51,14 @@ def round_down_count(records: int, min_group_records: int) -> int:
     Anything that the network's server can observe must be derived from the rounded count.
     """
     return records - records % min_group_records
+
+
+def find_delta_refusal(privacy: DifferentialPrivacy | None, units: int) -> PolicyRefusalError | None:
+    """Return a refusal if a task's δ is too large for a data set with this many patients or records."""
+    if privacy is None or (problem := find_delta_violation(privacy.delta, units, privacy.unit)) is None:
+        return None
+    remedy = f"The task's author must set privacy.delta to that, or omit it and set hospital_size = {units}"
+    return PolicyRefusalError(Rule.PRIVACY, f"{problem}. {remedy}")
 
 
 def require_replies(policy: Policy, rows: Sequence[EgressRow], now_unix_s: int, replies: int = 1) -> None:

@@ -76,15 +76,15 @@ class PatientBudgets:
         statistics = {each for each in charged if each.is_statistics}
         # What a task adds to a patient's total depends only on which of its two participations they have.
         reserved = [self._reserve(each) for each in (set(), statistics, charged - statistics, charged)]
-        return self.policy.privacy, reserved, ledger.count_other_enrollments(own)
+        return self.policy.privacy, self._delta, reserved, ledger.count_other_enrollments(own)
 
     def compute_sum(self, usage: Usage) -> Privacy:
         """Return the total of a patient who was in every task, once this one has reached `usage`."""
         tasks = _sum_tasks(self._charges, _list_participations(self._charges))
         tasks[self.task_digest] = self.settings, usage
         return Privacy(
-            epsilon=compose_tasks(tasks.values(), delta := self.policy.privacy.delta),
-            delta=delta,
+            epsilon=compose_tasks(tasks.values(), self._delta),
+            delta=self._delta,
             unit="patient" if all(each.unit == "patient" for each, _ in tasks.values()) else "record",
         )
 
@@ -92,9 +92,18 @@ class PatientBudgets:
     def _charges(self) -> list[PrivacyEvent]:
         return select_events(self.rows, PrivacyEvent)
 
+    @cached_property
+    def _delta(self) -> float:
+        """The δ of the totals: the largest of any task, which suits the hospital's size as theirs do.
+
+        It never falls, so whatever was admitted earlier is within the limit at this δ too.
+        """
+        tasks = (self.settings, *(each.settings for each in self._charges))
+        return min(self.policy.privacy.delta, max(each.delta for each in tasks))
+
     def _compute_reserved(self, known: Set[TaskParticipation]) -> float:
         """Return a patient's total if they join this task, and their approved tasks spend all they may."""
-        return compose_tasks(self._reserve(known).values(), self.policy.privacy.delta)
+        return compose_tasks(self._reserve(known).values(), self._delta)
 
     def _reserve(self, known: Set[TaskParticipation]) -> dict[str, tuple[DifferentialPrivacy, Usage]]:
         """Return the settings and the work of each task in that total."""

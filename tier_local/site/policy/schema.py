@@ -191,7 +191,7 @@ class PrivacyLimits(_PolicyModel):
     """The differential privacy per patient that a task must have, unless its data set has a waiver."""
 
     delta: Annotated[TargetDelta, _cap(MAX_DELTA)]
-    """The largest δ of a task, and the δ of the total. At most 1e-5."""
+    """The largest δ of a task, at most 1e-5. The total has the largest δ of the tasks so far."""
     max_epsilon_per_task: Annotated[float, Field(gt=0), _cap(MAX_EPSILON_PER_TASK)]
     """The largest ε of a task. At most 10."""
     max_total_epsilon: Annotated[float, Field(gt=0), _cap(MAX_TOTAL_EPSILON)]

@@ -241,8 +241,8 @@ def test_only_the_hospital_sees_whether_tasks_share_patients(site: Site, task: D
     assert [work_anew(site, task), work_anew(site, other)] == [None, None]
     own = site.hospital.read_privacy_budget().total.epsilon
     sent = summarize_egress(read_rows(site.home / "state"), site.hospital.read_policy()).budget.epsilon
-    assert own == compose_tasks([(task.spec.privacy, Usage(train=10))], 1e-5)
-    assert sent == compose_tasks([(task.spec.privacy, Usage(train=10))] * 2, 1e-5)
+    assert own == compose_tasks([(task.spec.privacy, Usage(train=10))], 1e-6)
+    assert sent == compose_tasks([(task.spec.privacy, Usage(train=10))] * 2, 1e-6)
 
 
 def test_an_ended_task_returns_what_it_has_not_spent(
@@ -250,7 +250,7 @@ def test_an_ended_task_returns_what_it_has_not_spent(
 ) -> None:
     other = approve_variant(site, task, name="other")
     spent = [(task.spec.privacy, usage) for usage in (Usage(train=10), Usage(20, 0, 0, 2))]
-    limits = PRIVACY_LIMITS | {"max_total_epsilon": compose_tasks(spent, 1e-5) + 0.01}
+    limits = PRIVACY_LIMITS | {"max_total_epsilon": compose_tasks(spent, 1e-6) + 0.01}
     site.hospital.change_policy({"privacy": limits}, None)
     assert [work_anew(site, task), work_anew(site, other)] == [None, None]
     assert used[-1] == set()
@@ -285,7 +285,7 @@ def test_counts_of_unknown_patients_keep_counting_for_everybody(site: Site, task
     for mark in (state / "marks").glob("ledger-participants.*"):
         mark.rmdir()
     assert work_anew(site, task, "statistics") is None
-    alone = compose_tasks([(task.spec.privacy, Usage(statistics=2))], policy.privacy.delta)
+    alone = compose_tasks([(task.spec.privacy, Usage(statistics=2))], task.spec.privacy.delta)
     limits = policy.privacy.model_copy(update={"max_total_epsilon": alone + 0.01})
     policy = policy.model_copy(update={"privacy": limits})
     with lock_egress_log(state) as log, open_ledger(state) as ledger:

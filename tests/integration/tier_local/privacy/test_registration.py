@@ -483,7 +483,7 @@ def test_a_network_learns_before_it_signs_that_too_few_rounds_were_granted(tmp_p
 
 def test_the_default_total_covers_three_drafted_tasks(site: Site, private: DraftedTask) -> None:
     limits, task = site.hospital.read_policy().privacy, private.spec.privacy
-    totals = [compose_tasks([(task, Usage.from_limits(task))] * count, limits.delta) for count in (3, 4)]
+    totals = [compose_tasks([(task, Usage.from_limits(task))] * count, task.delta) for count in (3, 4)]
     assert totals[0] <= limits.max_total_epsilon < totals[1], totals
 
 

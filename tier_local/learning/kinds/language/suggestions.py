@@ -250,7 +250,7 @@ def require_data(request: DraftRequest) -> None:
     if request.is_private:
         with errors.collect():
             unit: PrivacyUnit = "patient" if "patient" in stats.roles else "record"
-            require_small_delta(request.delta, len(stats.records), unit)
+            require_small_delta(request.delta, len(stats.records) // max(1, request.sites), unit)
     if stats.records and "image" in stats.roles:
         with errors.collect():
             next(_decode_images(stats))
