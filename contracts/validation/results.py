@@ -1,6 +1,5 @@
 """The metrics of a validated model: overall, by network, by hospital and by subgroup."""
 
-import math
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from typing import Self
@@ -12,15 +11,15 @@ from contracts.api.statistics import DatasetStatistics, Exclusion
 from contracts.digests import Digest
 from contracts.sanitize import sanitize_line
 from contracts.task import TaskSpec
-from contracts.task.data import EXTRACTION_METRICS
-from contracts.validation.estimates import Z_95, Estimate
+from contracts.task.data import Data
+from contracts.validation.estimates import Estimate
 from contracts.validation.precision import find_imprecise_metrics, plan_test_patients
+from contracts.validation.ratios import MAX_RATIO, compute_baselines, divide_sums
 from contracts.validation.risks import RiskCurves, RiskTable
 from contracts.validation.statistics import (
     MAX_LOG_ODDS,
     Absence,
     CohortStatistics,
-    MetricSums,
     NetworkValidation,
     ValidationStatistics,
 )
@@ -28,16 +27,11 @@ from contracts.validation.statistics import (
 VALIDATION_FILE = "validation.json"
 """Holds a `Validation` in the folder of a run, or of a download from a hub."""
 
-_LIMITS = {"c_index": 1, "accuracy": 1, "truncated": 1, "chrf": 100} | dict.fromkeys(EXTRACTION_METRICS, 1)
-_RANKS = {"c_index": -3, "accuracy": -3, "f1": -3, "mse": -2, "valid_json": -2, "chrf": -1, "loss_nats": 1}
-"""Sorts the metrics by importance. Others have the rank 0."""
 _MAX_PRINTED_METRICS = 5
-_MAX_RATIO = 100
-"""Stands for infinity, which JSON lacks, in the range of a ratio or a slope."""
 _RISK_RANGES = {
     **dict.fromkeys(("auroc", "auprc", "brier"), (0, 1)),
-    "oe_ratio": (0, _MAX_RATIO),
-    "calibration_slope": (-_MAX_RATIO, _MAX_RATIO),
+    "oe_ratio": (0, MAX_RATIO),
+    "calibration_slope": (-MAX_RATIO, MAX_RATIO),
     **dict.fromkeys(("prevalence", "mean_risk", "accuracy"), (0, 1)),
     "loss_nats": (0, MAX_LOG_ODDS),
 }
@@ -46,9 +40,10 @@ _RISK_RANGES = {
 class CohortResult(ResponseModel):
     """A model's metrics on a set of test patients, the most important one first.
 
-    `metrics` is empty if the patients or events are too few. Only risks have `events`, `curves` and
-    `baselines`, which are the metrics of predicting the prevalence. The `curves` of networks, hospitals and
-    subgroups have no `roc` and few other points, because more would give their risk bins away.
+    `metrics` is empty if the patients or events are too few. `baselines` are the metrics of the trivial
+    prediction, such as the prevalence, the most frequent label or the mean. Only risks have `events` and
+    `curves`. Those of networks, hospitals and subgroups have no `roc` and few other points, because more
+    would give their risk bins away.
     """
 
     patients: int
@@ -59,15 +54,24 @@ class CohortResult(ResponseModel):
     curves: RiskCurves | None = None
 
     @classmethod
-    def compute(cls, cohort: CohortStatistics, is_part: bool = False, withheld: Collection[str] = ()) -> Self:
+    def compute(
+        cls,
+        cohort: CohortStatistics,
+        is_part: bool = False,
+        withheld: Collection[str] = (),
+        data: Data | None = None,
+    ) -> Self:
         """Compute the metrics of all test patients or, with `is_part`, of some of them.
 
         `withheld` is the result of `find_imprecise_metrics`. Without the AUROC, risks have no metric at all.
+        A baseline that follows from the kind of task needs its `data`.
         """
         patients, records = max(0, cohort.patients), max(0, cohort.records)
         table = RiskTable.from_statistics(cohort)
         if "auroc" in withheld or not cohort.risks:
-            return cls(patients=patients, records=records, metrics=dict(_divide_sums(cohort, withheld)))
+            metrics = divide_sums(cohort, withheld)
+            baselines = compute_baselines(cohort, metrics, data)
+            return cls(patients=patients, records=records, metrics=metrics, baselines=baselines)
         # Leaving out what the noise hides would select the lucky draws.
         ranges = _RISK_RANGES if cohort.noise_variance else {}
         metrics = {name: Estimate.from_range(*each) for name, each in ranges.items()}
@@ -155,7 +159,9 @@ class Validation(ResponseModel):
         def compute(cohort: CohortStatistics, sites: int, external: int, share: float = 1) -> CohortResult:
             patients = share * plan_test_patients(spec, sites, external)
             withheld = find_imprecise_metrics(spec.data, cohort, patients, sites) if spec else ()
-            return CohortResult.compute(cohort, cohort is not total.test, withheld)
+            return CohortResult.compute(
+                cohort, cohort is not total.test, withheld, spec.data if spec else None
+            )
 
         def compute_test(statistics: ValidationStatistics) -> CohortResult:
             return compute(statistics.test, statistics.sites, statistics.external_sites)
@@ -209,7 +215,7 @@ class Validation(ResponseModel):
             rows.append([name, f"{mark}{result.patients:,}", *values])
         if baselines := self.overall.baselines:
             values = (f"{mark}{baselines[each]:.3f}" if each in baselines else "" for each in metrics)
-            rows.append(["baseline: the prevalence", "", *values])
+            rows.append(["baseline: the trivial prediction", "", *values])
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
         lines = ("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
         return "\n".join([*lines, "", *self._list_notes(metrics)])
@@ -239,39 +245,3 @@ class Validation(ResponseModel):
             yield f"too few test patients or events for any metric{cause}: add hospitals that only validate"
         elif any(metrics - each.metrics.keys() for _, each in self._list_cohorts()):
             yield "-: too few patients or events for a value of its own; they count in the overall ones"
-
-
-def _rank(name: str) -> tuple[bool, int, str]:
-    """Put the metrics of single JSON fields last."""
-    return "." in name, _RANKS.get(name, 0), name
-
-
-def _divide_sums(cohort: CohortStatistics, withheld: Collection[str]) -> Iterator[tuple[str, Estimate]]:
-    for name in sorted(cohort.metrics.keys() - withheld, key=_rank):
-        if estimate := _divide(name, cohort.metrics[name], cohort.design_effect):
-            yield "rmse" if name == "mse" else name, estimate
-
-
-def _divide(name: str, sums: MetricSums, design_effect: float) -> Estimate | None:
-    """Return a ratio with Fieller's interval; None if exact sums leave it without a possible value."""
-    size, limit = sums.denominator, _LIMITS.get(name.rpartition(".")[2], math.inf)
-    power = 0.5 if name == "mse" else 1
-    if size < 1 + Z_95 * math.sqrt(sums.denominator_variance) or (sums.numerator < 0 and limit == math.inf):
-        if not sums.denominator_variance:
-            return None
-        # A score's noise is in proportion to the limit at which sites clip it.
-        clipped = min(limit, math.sqrt(sums.numerator_variance / sums.denominator_variance))
-        return Estimate.from_range(0, _MAX_RATIO if name == "oe_ratio" else clipped**power)
-    constant, linear, quadratic = sums.numerator_variance, 0.0, sums.denominator_variance
-    # The variance of a count follows from the ratio under test, as in Wilson's interval, so it is never 0.
-    if limit == 1:
-        linear, quadratic = design_effect * size, quadratic - design_effect * size
-    elif name == "oe_ratio":
-        linear = design_effect * size
-    else:
-        constant += design_effect * max(0, sums.squares - sums.numerator**2 / size)
-    found = Estimate.from_quotient(
-        min(max(0, sums.numerator), limit * size), size, (constant, linear, quadratic)
-    )
-    value, low, high = (min(limit, max(0, each)) ** power for each in (found.value, found.low, found.high))
-    return Estimate(value=value, low=low, high=high)

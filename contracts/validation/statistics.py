@@ -7,8 +7,9 @@ events.
 import math
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from operator import not_
 from statistics import fmean
-from typing import Annotated, Literal, Self, TypeVar
+from typing import Annotated, Any, Literal, Self, TypeVar
 
 from pydantic import BaseModel, ConfigDict, Field, model_validator
 
@@ -24,7 +25,7 @@ MAX_GENERATED = 32
 """The records of a site for which a language model writes a completion."""
 MAX_JSON_FIELDS, JSON_FIELD_PATTERN = 100, r"[^\x00-\x1f]{1,80}"
 """The fields of a JSON completion that get three metrics of their own, such as `dose.f1`."""
-_MAX_METRICS = 20 + 3 * MAX_JSON_FIELDS
+_MAX_METRICS, _MAX_TRIVIAL_PREDICTIONS = 20 + 3 * MAX_JSON_FIELDS, 1000
 _PRIVATE_EDGES = (-6, -4, -3, -2.2, -1.5, -0.9, -0.3, 0.3, 0.9, 1.5, 2.2, 3, 4, 6)
 """In log odds, around the task's public prevalence. The outer bins also take what lies beyond them."""
 _WIDE_EDGES = (-10, -8, -6.5, -5.2, *_PRIVATE_EDGES[1:-1], 5.2, 6.5, 8, 10)
@@ -60,10 +61,35 @@ class RiskBin(_Report):
     non_events: _Count
 
 
+class TrivialSums(_Report):
+    """A metric's numerator for each trivial prediction, such as each label, over the same records.
+
+    A regression predicts the task's `target_mean`, and `residual` sums the targets minus that. It moves the
+    prediction to the mean of all hospitals. The variances are those of the noise on each sum.
+    """
+
+    numerators: Annotated[
+        tuple[_Sum, ...], Field(min_length=1, max_length=_MAX_TRIVIAL_PREDICTIONS, fail_fast=True)
+    ]
+    residual: _Sum = 0.0
+    numerator_variance: _Variance = 0.0
+    residual_variance: _Variance = 0.0
+
+    @classmethod
+    def total(cls, parts: Sequence[Self | None]) -> "TrivialSums | None":
+        """Add up the sums of different patients; None unless all parts have the same predictions."""
+        given = [each for each in parts if each]
+        if len(given) < len(parts) or len({len(each.numerators) for each in given}) != 1:
+            return None
+        numerators = tuple(map(math.fsum, zip(*(each.numerators for each in given), strict=True)))
+        return cls.model_construct(None, numerators=numerators, **_sum_fields(given, "numerators"))
+
+
 class MetricSums(_Report):
     """The terms of a metric that is a ratio of sums, such as the correct predictions and all predictions.
 
-    `squares` sums the squared terms of the numerator. The variances are those of the added noise.
+    `squares` sums the squared terms of the numerator. The variances are those of the added noise, and
+    `covariance` is that between the noise on the numerator and on the denominator.
     """
 
     numerator: _Sum
@@ -71,12 +97,14 @@ class MetricSums(_Report):
     squares: _Sum
     numerator_variance: _Variance = 0.0
     denominator_variance: _Variance = 0.0
+    covariance: _Variance = Field(0.0, exclude_if=not_)
+    trivial: TrivialSums | None = Field(None, exclude_if=not_)
 
     @classmethod
     def total(cls, parts: Sequence[Self]) -> "MetricSums":
         """Add up the sums of different patients."""
-        sums = {name: math.fsum(getattr(each, name) for each in parts) for name in cls.model_fields}
-        return cls.model_construct(None, **sums)
+        trivial = TrivialSums.total([each.trivial for each in parts])
+        return cls.model_construct(None, trivial=trivial, **_sum_fields(parts, "trivial"))
 
 
 class CohortStatistics(_Report):
@@ -210,6 +238,11 @@ def _merge(bins: Sequence[RiskBin]) -> RiskBin:
         events=sum(each.events for each in bins),
         non_events=sum(each.non_events for each in bins),
     )
+
+
+def _sum_fields(parts: Sequence[_Report], skipped: str) -> dict[str, Any]:
+    names = type(parts[0]).model_fields.keys() - {skipped}
+    return {name: math.fsum(getattr(each, name) for each in parts) for name in names}
 
 
 def _total_by_key(

@@ -16,8 +16,10 @@ from typing import TYPE_CHECKING
 
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
-from contracts.task.data import Data, predicts_risk
+from contracts.task.data import Data, is_builtin_kind, predicts_risk
 from contracts.task.privacy import DifferentialPrivacy
+from contracts.validation.ratios import get_fixed_trivial, get_round_metric
+from contracts.validation.risks import RiskTable
 from contracts.validation.statistics import (
     LOG_ODDS_DECIMALS,
     MAX_GENERATED,
@@ -25,6 +27,7 @@ from contracts.validation.statistics import (
     CohortStatistics,
     MetricSums,
     RiskBin,
+    TrivialSums,
     ValidationStatistics,
     compute_noise_stds,
     list_risk_edges,
@@ -32,8 +35,17 @@ from contracts.validation.statistics import (
 )
 from tier_local.learning.data.records import Record
 from tier_local.learning.data.subgroups import assign_subgroups
-from tier_local.learning.kinds.base import AnyKind
-from tier_local.learning.training.task_model import LOG_ODDS, ProgressCallback, Scores
+from tier_local.learning.kinds.base import AnyKind, TaskKind
+from tier_local.learning.training.scoring import MAX_LOSS_NATS
+from tier_local.learning.training.task_model import (
+    LOG_ODDS,
+    LOSS,
+    RESIDUAL,
+    TRIVIAL,
+    AnyExample,
+    ProgressCallback,
+    Scores,
+)
 from tier_local.privacy.noise import sample_gaussian
 from tier_local.site.records import SiteDataset
 
@@ -45,6 +57,10 @@ MAX_RECORDS_PER_PATIENT = 8
 _BIN_GROWTH = 0.15
 """A bin's size relative to the records beyond it. The extreme risks matter most, and get the finest bins."""
 _MAX_SCORE = 1e30
+_MAX_ROUND_COMPLETIONS = 128
+"""More than a validation's `MAX_GENERATED`, because one network's sum must stand out from its noise."""
+_TRIVIAL_SHARE = 1 / 3
+"""The trivial result's share of a round's release. It about minimizes the noise on the model's advantage."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -53,33 +69,42 @@ class ScoredRecord:
 
     Attributes:
         patient: Identifies its patient, or else its copies.
-        has_event: Whether it has the second of two labels.
+        label: The index of its label, or of its stratum.
         groups: Its subgroup, by column.
         scores: The model's results. None of them is NaN.
     """
 
     patient: bytes
-    has_event: bool
+    label: int
     groups: Mapping[str, str]
     scores: Scores
+
+    @property
+    def has_event(self) -> bool:
+        """Whether it has the second of two labels."""
+        return self.label == 1
 
 
 Cohort = Sequence[ScoredRecord]
 
 
 def score_records(
-    spec: TaskSpec, learner: "AnyLearner", adapter: Tensors, dataset: SiteDataset, progress: ProgressCallback
+    spec: TaskSpec,
+    learner: "AnyLearner",
+    adapter: Tensors,
+    dataset: SiteDataset,
+    progress: ProgressCallback,
+    generated: int = MAX_GENERATED,
 ) -> Cohort:
-    """Run a model on some records of every patient. It gets no label offsets, as in the shared export."""
+    """Run a model on some records of every patient. It gets no label offsets, as in the shared export.
+
+    A language model completes only the first `generated` records.
+    """
 
     def identify(record: Record) -> bytes:
         return record.get_unit_id(
             spec.privacy.unit if spec.privacy else "patient" if record.patient else "record"
         )
-
-    def run(start: int, stop: int, *, generate: bool) -> Sequence[Scores]:
-        examples = [dataset.examples[index] for index in chosen[start:stop]]
-        return learner.score(adapter, examples, lambda done, _: progress(start + done, len(chosen)), generate)
 
     records, taken, chosen = dataset.records, Counter[bytes](), []
     # By hash, because files are often sorted by time or by outcome.
@@ -89,12 +114,100 @@ def score_records(
         limit = 1 if spec.privacy else MAX_RECORDS_PER_PATIENT if records[index].patient else math.inf
         if taken[patient] <= limit:
             chosen.append(index)
-    results = [*run(0, MAX_GENERATED, generate=True), *run(MAX_GENERATED, len(chosen), generate=False)]
+    examples = [dataset.examples[index] for index in chosen]
+    results = score_examples(spec.data, learner, adapter, examples, progress, generated)
     return [
-        ScoredRecord(identify(record), record.stratum == 1, assign_subgroups(spec.data, record), scores)
+        ScoredRecord(identify(record), record.stratum, assign_subgroups(spec.data, record), scores)
         for record, scores in zip((records[index] for index in chosen), results, strict=True)
         if LOG_ODDS in scores or not predicts_risk(spec.data)
     ]
+
+
+def score_examples(
+    data: Data,
+    learner: "AnyLearner",
+    adapter: Tensors,
+    examples: Sequence[AnyExample],
+    progress: ProgressCallback,
+    generated: int,
+) -> Sequence[Scores]:
+    """Return each example's scores. A language model completes only the first `generated` examples.
+
+    The trivial score of free text is the base model's loss.
+    """
+
+    def run(start: int, stop: int, *, generate: bool) -> Sequence[Scores]:
+        part = examples[start:stop]
+        return learner.score(adapter, part, lambda done, _: progress(start + done, len(examples)), generate)
+
+    results = [*run(0, generated, generate=True), *run(generated, len(examples), generate=False)]
+    if not (data.tags.learns_free_text and get_round_metric(data) == LOSS):
+        return results
+    base = learner.score(None, examples, lambda *_: progress(len(examples), len(examples)), False)
+    return [{**each, TRIVIAL: other[LOSS]} for each, other in zip(results, base, strict=True)]
+
+
+def count_round_completions(data: Data) -> int:
+    """Return the number of records that a language model completes for a round's metric."""
+    is_needed = data.tags.learns_free_text and get_round_metric(data) != LOSS
+    return _MAX_ROUND_COMPLETIONS if is_needed else 0
+
+
+def measure_privately(
+    spec: TaskSpec,
+    kind: AnyKind,
+    learner: "AnyLearner",
+    adapter: Tensors,
+    dataset: SiteDataset,
+    progress: ProgressCallback,
+) -> CohortStatistics:
+    """Return the noisy sums behind a round's metric and its trivial result, for `compute_voter_metric`.
+
+    They are one Gaussian release with the noise multiplier `privacy.vote_noise_multiplier`, from one record
+    per unit of privacy. The number of patients is not part of it.
+    """
+    assert spec.privacy is not None
+    cohort = score_records(spec, learner, adapter, dataset, progress, count_round_completions(spec.data))
+    return summarize_round(kind, cohort, spec.privacy.vote_noise_multiplier)
+
+
+def summarize_round(kind: AnyKind, cohort: Cohort, noise_multiplier: float) -> CohortStatistics:
+    """Sum only `get_round_metric`, with Gaussian noise.
+
+    A score u, in units of its limit, is released as (u, 1 - u, √8 u (1 - u)), whose norm is at most 1. These
+    sums give the numerator, the denominator and the squares.
+    """
+    data, name = kind.data, get_round_metric(kind.data)
+    limit = _list_bounded_scores(kind).get(name, MAX_LOSS_NATS if name == LOSS else 1.0)
+    own = cohort if predicts_risk(data) else _select_scored(cohort, name)
+    if predicts_risk(data):
+        exact = _sum_pairs(own)
+    elif data.tags.has_censoring:
+        exact = kind.sum_scores(name, [each.scores for each in own], limit)
+    else:
+        # The norm holds for a mean, which a plugin's `sum_scores` need not be.
+        exact = TaskKind.sum_scores(kind, name, [each.scores for each in own], limit)
+    trivial = _sum_trivial(data, own, limit)
+    # A new patient can take another's place among those who get a completion. One who lengthens a C-index's
+    # divisor also shrinks the share of the others' pairs, which is under ½.
+    is_displacing = count_round_completions(data) > 0
+    squared_norm = 2 if is_displacing else 1.25 if data.tags.has_censoring else 1
+    std = noise_multiplier * math.sqrt(squared_norm / (1 - _TRIVIAL_SHARE if trivial else 1))
+    hits = _add_noise(exact.numerator / limit, std)
+    size = hits + _add_noise(exact.denominator - exact.numerator / limit, std)
+    if trivial:
+        trivial_std = noise_multiplier / math.sqrt(_TRIVIAL_SHARE)
+        trivial = _add_trivial_noise(data, trivial, limit, trivial_std, (exact.denominator, size))
+    sums = MetricSums(
+        numerator=hits * limit,
+        denominator=size,
+        squares=_derive_squares(name, exact, hits * limit, limit, std / math.sqrt(8)),
+        numerator_variance=(std * limit) ** 2,
+        denominator_variance=2 * std**2,
+        covariance=std**2 * limit,
+        trivial=trivial,
+    )
+    return CohortStatistics(metrics={name: _round_sums(sums)})
 
 
 def summarize_in_groups(kind: AnyKind, test: Cohort, min_patients: int) -> ValidationStatistics:
@@ -105,12 +218,19 @@ def summarize_in_groups(kind: AnyKind, test: Cohort, min_patients: int) -> Valid
         for name in (() if predicts_risk(kind.data) else kind.list_scores())
     }
 
+    def sum_scores(name: str, own: Cohort, is_total: bool) -> MetricSums:
+        sums = kind.sum_scores(name, [each.scores for each in own], _MAX_SCORE)
+        if is_total and name == get_round_metric(kind.data):
+            trivial = _sum_trivial(kind.data, own, _MAX_SCORE, min_patients)
+            sums = sums.model_copy(update={"trivial": trivial})
+        return _round_sums(sums)
+
     def summarize(cohort: Cohort, scores: Iterable[str] = shown) -> CohortStatistics:
         if (patients := _count_patients(cohort)) < min_patients:
             return CohortStatistics()
         groups = _group_by_risk(cohort, min_patients) if predicts_risk(kind.data) else []
         metrics = {
-            name: _round_sums(kind.sum_scores(name, [each.scores for each in own], _MAX_SCORE))
+            name: sum_scores(name, own, cohort is test)
             for name in scores
             if _count_patients(own := _select_scored(cohort, name)) >= min_patients
         }
@@ -138,10 +258,11 @@ def summarize_privately(kind: AnyKind, test: Cohort, settings: DifferentialPriva
     std, group_std = compute_noise_stds(
         kind.data, settings.validation_noise_multiplier, len(_list_bounded_scores(kind))
     )
-    summarize = _count_with_noise if predicts_risk(kind.data) else _sum_with_noise
+    is_risk = predicts_risk(kind.data)
+    summarize = _count_with_noise if is_risk else _sum_with_noise
     return ValidationStatistics(
         sites=1,
-        test=summarize(kind, test, std),
+        test=summarize(kind, test, std) if is_risk else _sum_with_noise(kind, test, std, is_total=True),
         subgroups={
             column: {name: summarize(kind, each, group_std) for name, each in groups.items()}
             for column, groups in _divide(kind.data, test)
@@ -227,26 +348,122 @@ def _count_with_noise(kind: AnyKind, cohort: Cohort, noise: float) -> CohortStat
     )
 
 
-def _sum_with_noise(kind: AnyKind, cohort: Cohort, std: float) -> CohortStatistics:
-    """Sum the clipped scores. In units of its limit, a patient adds up to 1 to each sum and to the count."""
-    metrics = {}
+def _sum_with_noise(kind: AnyKind, cohort: Cohort, std: float, is_total: bool = False) -> CohortStatistics:
+    """Sum the clipped scores. In units of its limit, a patient adds up to 1 to each sum and to the count.
+
+    The trivial result, which only the total has, takes the share of its metric's squares. Those then come
+    from the sum of u (1 - u), which together with that of u changes by at most 1.
+    """
+    data, metrics = kind.data, {}
     for name, limit in _list_bounded_scores(kind).items():
-        exact = kind.sum_scores(name, [each.scores for each in cohort if name in each.scores], limit)
+        own = _select_scored(cohort, name)
+        is_main = is_total and name == get_round_metric(data)
+        trivial = _sum_trivial(data, own, limit) if is_main else None
+        exact = kind.sum_scores(name, [each.scores for each in own], limit)
+        numerator, size = _add_noise(exact.numerator, std * limit), _add_noise(exact.denominator, std)
+        if trivial:
+            squares = _derive_squares(name, exact, numerator, limit, std)
+            trivial = _add_trivial_noise(data, trivial, limit, std, (exact.denominator, size))
+        else:
+            squares = _add_noise(exact.squares, std * limit**2)
         noisy = MetricSums(
-            numerator=_add_noise(exact.numerator, std * limit),
-            denominator=_add_noise(exact.denominator, std),
-            squares=_add_noise(exact.squares, std * limit**2),
+            numerator=numerator,
+            denominator=size,
+            squares=squares,
             numerator_variance=(std * limit) ** 2,
             denominator_variance=std**2,
+            trivial=trivial,
         )
         metrics[name] = _round_sums(noisy)
     patients = round(_add_noise(len(cohort), std))
     return CohortStatistics(patients=patients, records=patients, metrics=metrics)
 
 
+def _sum_pairs(cohort: Cohort) -> MetricSums:
+    """Count an AUROC's concordant pairs and all its pairs, each divided by the patients.
+
+    A patient moves the concordant and the discordant count by a norm of at most 1. Unlike fixed bins, pairs
+    need only two counts, and do not depend on the scale of the risks.
+    """
+    table = RiskTable.from_records(list(map(_get_log_odds, cohort)), [each.has_event for each in cohort])
+    pairs = table.events * (table.records - table.events) / max(1, table.records)
+    auroc = table.compute_discrimination()["auroc"].value if pairs else 0
+    return MetricSums(numerator=auroc * pairs, denominator=pairs, squares=0)
+
+
+def _derive_squares(name: str, exact: MetricSums, noisy_numerator: float, limit: float, std: float) -> float:
+    """Return a mean's noisy squares, by releasing the sum of u (1 - u), where u is a score ÷ `limit`."""
+    if name not in ("mse", LOSS):
+        # A proportion's interval needs none.
+        return 0
+    return limit * noisy_numerator - _add_noise(limit * exact.numerator - exact.squares, std * limit**2)
+
+
+def _sum_trivial(data: Data, cohort: Cohort, limit: float, min_patients: int = 1) -> TrivialSums | None:
+    """Sum the trivial predictions' scores. Whether there are any depends only on the task."""
+    if get_fixed_trivial(data) is not None or not (data.labels or is_builtin_kind(data.kind)):
+        return None
+    if data.labels:
+        return TrivialSums(numerators=_count_labels(cohort, len(data.labels), min_patients))
+    return TrivialSums(
+        numerators=(math.fsum(min(max(0, each.scores.get(TRIVIAL, 0)), limit) for each in cohort),),
+        residual=math.fsum(_clip(each.scores.get(RESIDUAL, 0), math.sqrt(limit)) for each in cohort),
+    )
+
+
+def _count_labels(cohort: Cohort, labels: int, min_patients: int) -> tuple[float, ...]:
+    """Count each label's records, so that no count shows fewer than `min_patients`.
+
+    The labels below that share their sum. If it is below that too, half of `min_patients` stands for it, and
+    the most frequent label gets the difference.
+    """
+    counts = Counter(each.label for each in cohort)
+    patients = Counter(label for label, _ in {(each.label, each.patient) for each in cohort})
+    rare = {label for label in range(labels) if patients[label] < min_patients}
+    others = [each for each in cohort if each.label in rare]
+    pooled = min_patients / 2 if 0 < _count_patients(others) < min_patients else len(others)
+    sums = [pooled / len(rare) if label in rare else counts[label] for label in range(labels)]
+    sums[sums.index(max(sums))] += len(others) - pooled
+    return tuple(sums)
+
+
+def _add_trivial_noise(
+    data: Data, exact: TrivialSums, limit: float, noise_multiplier: float, sizes: tuple[float, float]
+) -> TrivialSums:
+    """Release trivial sums, given the exact and the noisy number of their records.
+
+    A patient adds 1 to one label. Any other score is released as its distance from half the limit, which
+    halves the noise, unless a patient can take another's place.
+    """
+    has_residual = data.tags.is_tabular and not data.labels
+    center = 0 if data.labels or count_round_completions(data) else limit / 2
+    std = noise_multiplier * math.sqrt(1 + has_residual)
+    numerator_std, residual_std = std * (limit - center), std * math.sqrt(limit) * has_residual
+    size, noisy_size = sizes
+    return TrivialSums(
+        numerators=tuple(
+            _add_noise(each - center * size, numerator_std) + center * noisy_size for each in exact.numerators
+        ),
+        residual=_add_noise(exact.residual, residual_std) if has_residual else 0,
+        numerator_variance=numerator_std**2,
+        residual_variance=residual_std**2,
+    )
+
+
 def _round_sums(sums: MetricSums) -> MetricSums:
     """Drop the digits that would only serve as a fingerprint."""
-    return MetricSums(**{name: float(f"{value:.5g}") for name, value in sums})
+    fields = {name: _round(value, 5) for name, value in sums if name != "trivial"}
+    if trivial := sums.trivial:
+        # One more, because a variance is a difference of them.
+        numerators = tuple(_round(each, 6) for each in trivial.numerators)
+        trivial = trivial.model_copy(
+            update={"numerators": numerators, "residual": _round(trivial.residual, 6)}
+        )
+    return MetricSums(**fields, trivial=trivial)
+
+
+def _round(value: float, digits: int) -> float:
+    return float(f"{value:.{digits}g}")
 
 
 def _add_noise(value: float, std: float) -> float:

@@ -9,8 +9,8 @@ from contracts.api.rounds import VoterMetric
 from contracts.digests import sha256_digest
 from contracts.task.data import get_strata, predicts_risk
 from contracts.task.probes import Probes
-from contracts.validation.results import CohortResult
 from contracts.validation.risks import RiskTable
+from contracts.validation.voter_metric import build_voter_metric
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.records import InvalidRecordError, RecordReader
 from tier_local.learning.training.error_boundary import ErrorBoundary
@@ -21,7 +21,12 @@ from tier_local.messages import FileReference
 from tier_local.site.model import SiteModel
 from tier_local.site.permit import Permit, TaskPermit
 from tier_local.site.records import SiteDataset
-from tier_local.site.validation import ScoredRecord, summarize_in_groups
+from tier_local.site.validation import (
+    ScoredRecord,
+    count_round_completions,
+    score_examples,
+    summarize_in_groups,
+)
 from tier_local.transfers import fetch_file
 
 
@@ -97,14 +102,17 @@ def load_probes(permit: Permit, model: SiteModel, probes: Probes, file: FileRefe
 def compute_probe_metric(
     model: SiteModel, adapter: Tensors, probes: SiteDataset, progress: ProgressCallback
 ) -> VoterMetric | None:
-    """Return a validation's first metric that needs no generation; None if the records are too few."""
+    """Return the metric of the task's curve with its trivial result; None if the records are too few."""
     assert model.learner is not None
-    results = model.learner.score(adapter, probes.examples, progress, False)
-    cohort = [
-        ScoredRecord(number.to_bytes(4), record.stratum == 1, {}, scores)
-        for number, (record, scores) in enumerate(zip(probes.records, results, strict=True))
-    ]
-    metrics = CohortResult.compute(summarize_in_groups(model.kind, cohort, 1).test).metrics
-    return next(
-        (VoterMetric(name=name, source="probes", **each.model_dump()) for name, each in metrics.items()), None
+    data = model.kind.data
+    # By hash, because only the first may get a completion, and files are often sorted.
+    order = sorted(
+        range(len(probes.records)), key=lambda at: sha256_digest(probes.records[at].identity.encode())
     )
+    examples = [probes.examples[at] for at in order]
+    results = score_examples(data, model.learner, adapter, examples, progress, count_round_completions(data))
+    cohort = [
+        ScoredRecord(at.to_bytes(4), probes.records[at].stratum, {}, scores)
+        for at, scores in zip(order, results, strict=True)
+    ]
+    return build_voter_metric(data, summarize_in_groups(model.kind, cohort, 1).test, "probes")

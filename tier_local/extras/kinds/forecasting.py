@@ -33,7 +33,7 @@ from tier_local.learning.kinds.layers import HiddenSizes, Mlp, Standardize, save
 from tier_local.learning.kinds.metrics import compute_regression_metrics, list_error_limits, score_errors
 from tier_local.learning.kinds.model_card import escape_markdown
 from tier_local.learning.kinds.module import ArrayExample, DraftDefaults, Fields, ModuleKind, parse_options
-from tier_local.learning.training.task_model import Scores
+from tier_local.learning.training.task_model import TRIVIAL, Scores
 
 _Array = NDArray[np.float64]
 _WINDOW_BINS = Bins([10, 100, 1000, 10_000])
@@ -156,8 +156,10 @@ class Forecasting(ModuleKind[ForecastingOptions]):
         return {**list_error_limits(self.options.loss_scale), **super().list_scores()}
 
     def score(self, outputs: Tensor, example: ArrayExample) -> Scores:
-        """Return the squared and the absolute error."""
-        return score_errors(outputs[: len(example.target)], torch.tensor(example.target))
+        """Return the squared and the absolute error, and the squared error of the last-value forecast."""
+        targets_W = torch.tensor(example.target)
+        trivial = score_errors(torch.tensor(example.inputs[:, -1, -1]), targets_W)["mse"]
+        return {**score_errors(outputs[: len(targets_W)], targets_W), TRIVIAL: trivial}
 
     def detect_input_layout(self, file: RowFile, columns: Mapping[str, str]) -> FieldLayout:
         """Find the target's column too, because its past is an input."""

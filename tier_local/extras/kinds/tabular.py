@@ -62,7 +62,7 @@ from tier_local.learning.kinds.module import (
     ModuleModel,
     start_at_label_shares,
 )
-from tier_local.learning.training.task_model import Scores
+from tier_local.learning.training.task_model import RESIDUAL, TRIVIAL, Scores
 
 _MIN_NUMBERS = 0.9
 """Fraction of a numeric column's values that must be numbers."""
@@ -367,8 +367,10 @@ class TabularRegression(Tabular[RegressionOptions]):
         return {**list_error_limits(self.options.loss_scale), **super().list_scores()}
 
     def score(self, outputs: Tensor, example: ArrayExample) -> Scores:
-        """Return the squared and the absolute error."""
-        return score_errors(outputs, torch.tensor(example.target))
+        """Return the squared and the absolute error, and the terms of predicting the mean."""
+        residual = float(example.target) - self.options.target_mean
+        trivial = {TRIVIAL: residual * residual, RESIDUAL: residual}
+        return {**score_errors(outputs, torch.tensor(example.target)), **trivial}
 
     def list_bins(self) -> Mapping[str, Sequence[str]]:
         """Return the bins of each column, including the target."""

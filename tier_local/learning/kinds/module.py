@@ -437,7 +437,7 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
     def score_examples(
         self,
         model: "ModuleModel",
-        adapter: Tensors,
+        adapter: Tensors | None,
         examples: Sequence[ArrayExample],
         progress: ProgressCallback,
         *,

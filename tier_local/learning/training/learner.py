@@ -247,7 +247,11 @@ class Learner:
         return evaluator.evaluate_per_example(adapters, examples, progress, separately=separately)
 
     def score(
-        self, adapter: Tensors, examples: Sequence[AnyExample], progress: ProgressCallback, generate: bool
+        self,
+        adapter: Tensors | None,
+        examples: Sequence[AnyExample],
+        progress: ProgressCallback,
+        generate: bool,
     ) -> Sequence[Scores]:
         """Return each example's results for a validation. See `LossEvaluator.score`."""
         return LossEvaluator(self._context).score(adapter, examples, progress, generate)

@@ -93,7 +93,11 @@ class LossEvaluator:
         return dict(zip(adapters, ranks.sum(torch.from_numpy(losses_AB)).numpy(), strict=True))
 
     def score(
-        self, adapter: Tensors, examples: Sequence[AnyExample], progress: ProgressCallback, generate: bool
+        self,
+        adapter: Tensors | None,
+        examples: Sequence[AnyExample],
+        progress: ProgressCallback,
+        generate: bool,
     ) -> Sequence[Scores]:
         """Return the results of `ModelLoader.score_examples`, without NaN and with clipped losses.
 

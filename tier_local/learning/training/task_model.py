@@ -29,6 +29,8 @@ Scores = Mapping[str, float]
 """A model's results for one example, by name."""
 LOSS, LOG_ODDS = "loss_nats", "log_odds"
 """The score that every example has, and the one that it also has in a task with two labels."""
+TRIVIAL, RESIDUAL = "trivial", "residual"
+"""The trivial prediction's score in `get_round_metric`, and a regression's target minus that prediction."""
 ProgressCallback = Callable[[int, int], None]
 """Called with `(done, total)` after every step or batch and before every micro-batch. May raise."""
 
@@ -222,7 +224,7 @@ class ModelLoader(ABC, Generic[ExampleT]):
     def score_examples(
         self,
         model: Any,
-        adapter: Tensors,
+        adapter: Tensors | None,
         examples: Sequence[ExampleT],
         progress: ProgressCallback,
         *,
@@ -233,7 +235,7 @@ class ModelLoader(ABC, Generic[ExampleT]):
 
         Args:
             model: The result of `load_model`.
-            adapter: The trained weights.
+            adapter: The trained weights; None for the base model.
             examples: At least one example.
             progress: Called between batches.
             generate: Whether to include the scores for which a language model must write a completion.

@@ -180,7 +180,11 @@ class RemoteLearner:
         return dict(self._call("evaluate_per_example", examples, arguments, progress, (0, len(examples))))
 
     def score(
-        self, adapter: Tensors, examples: Sequence[AnyExample], progress: ProgressCallback, generate: bool
+        self,
+        adapter: Tensors | None,
+        examples: Sequence[AnyExample],
+        progress: ProgressCallback,
+        generate: bool,
     ) -> Sequence[Scores]:
         """Return the results of `Learner.score`. Every worker computes all, which keeps shards in step."""
         arguments = {"adapter": adapter, "generate": generate}

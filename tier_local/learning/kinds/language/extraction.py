@@ -175,6 +175,11 @@ class Extraction:
         return scores
 
 
+def has_no_facts(reference: str) -> bool:
+    """Return whether a valid completion that finds nothing has an F1 of 1 against a reference, and not 0."""
+    return not _count_facts(json.loads(_read_output(reference) or "null"))
+
+
 def average_scores(scores: Sequence[Mapping[str, float]], names: Iterable[str]) -> dict[str, float]:
     """Return each named score's mean over the records that have it.
 

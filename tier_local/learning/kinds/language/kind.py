@@ -45,8 +45,12 @@ from tier_local.learning.kinds.language import generation, public_init
 from tier_local.learning.kinds.language.columns import detect_columns, resolve_roles
 from tier_local.learning.kinds.language.encoding import Encoder, Example
 from tier_local.learning.kinds.language.export import export_model
-from tier_local.learning.kinds.language.extraction import Extraction, average_scores
-from tier_local.learning.kinds.language.layouts import ConversationLayout, build_synthetic_conversation
+from tier_local.learning.kinds.language.extraction import Extraction, average_scores, has_no_facts
+from tier_local.learning.kinds.language.layouts import (
+    NO_LABELS,
+    ConversationLayout,
+    build_synthetic_conversation,
+)
 from tier_local.learning.kinds.language.model import CausalLmModel
 from tier_local.learning.kinds.language.objectives import NextTokenObjective
 from tier_local.learning.kinds.language.sizing import estimate_step_cost
@@ -63,7 +67,7 @@ from tier_local.learning.models.language_model import load_model, require_precis
 from tier_local.learning.models.model_size import estimate_weight_bytes, get_context_length
 from tier_local.learning.models.tokenizer import get_control_tokens, load_tokenizer
 from tier_local.learning.training.adapters import create_initial_adapter
-from tier_local.learning.training.task_model import LOSS, ProgressCallback, Scores, ShardedModel
+from tier_local.learning.training.task_model import LOSS, TRIVIAL, ProgressCallback, Scores, ShardedModel
 
 
 class CausalLm(TaskKind[Example]):
@@ -280,7 +284,7 @@ class CausalLm(TaskKind[Example]):
     def score_examples(
         self,
         model: CausalLmModel,
-        adapter: Tensors,
+        adapter: Tensors | None,
         examples: Sequence[Example],
         progress: ProgressCallback,
         *,
@@ -305,6 +309,10 @@ class CausalLm(TaskKind[Example]):
             for index, completion in zip(batch, completions, strict=True):
                 reference = self.encoder.decode_completion(turns[index][1].tolist())
                 scores[index] |= self._score_completion(completion, reference)
+                if self._extraction:
+                    scores[index][TRIVIAL] = float(has_no_facts(reference))
+                elif self.data.multi_label:
+                    scores[index][TRIVIAL] = self._score_completion(NO_LABELS, reference)["f1"]
         return scores
 
     def detect_input_layout(self, file: RowFile, columns: Mapping[str, str]) -> ConversationLayout:

@@ -80,7 +80,7 @@ _KNOWN_KEYS = frozenset((*_ROLE_KEYS, *_CONTENT_KEYS, *_REASONING_KEYS, *_TOOL_K
 _MEDIA = re.compile("|".join(_MEDIA_TYPES))
 _IMAGE_MARKER = re.compile(r"\s*<image>\s*")
 _UNSUPPORTED_MEDIA = "audio and video are not supported, and images only through --column image=NAME"
-_NO_LABELS = "none"
+NO_LABELS = "none"
 _ANNOTATIONS = "answers.text"
 """SQuAD's column, which lists each annotator's answer."""
 _SYNTHETIC = {
@@ -305,7 +305,7 @@ class ConversationLayout(Layout):
             raise InvalidRecordError("labels", "neither a JSON list of strings, nor labels with separators")
         if not (labels := sorted({item.strip() for item in items} - {""})) and items:
             raise InvalidRecordError("labels", "empty; write [] if no label applies")
-        return [_turn("assistant", "; ".join(labels) or _NO_LABELS)]
+        return [_turn("assistant", "; ".join(labels) or NO_LABELS)]
 
     def _read_completion(self, fields: Mapping[str, Any], extraction: Extraction | None) -> Any:
         """Return the completion's cell, with an object or a list as JSON text unless it holds messages."""
