@@ -79,8 +79,8 @@ class Notation(SpecModel):
 class Column(Notation):
     """The meaning of a column, or of each reading of a series.
 
-    A model gets a missing value in place of a missing code, of a number outside the ``constraints``, and
-    of an unlisted category without ``allow_other``.
+    A model gets a missing value in place of a missing code. It neither learns from nor judges a record with
+    a number outside the ``constraints``, or with an unlisted category without ``allow_other``.
 
     Attributes:
         type: ``string`` is for categories, including numeric codes.

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property, partial
 from pathlib import Path
@@ -453,7 +454,8 @@ class Run:
 
         Returns:
             One dict for each record, in order: `prediction`, a classifier's `probability_LABEL` for each
-            label, and `patient` if the data names one. An unusable record has only `error`.
+            label, and `patient` if the data names one. A record that the model cannot judge, as with a value
+            outside the task's range, has an `error` instead of a prediction.
         """
         tensors = None if adapter == BASE else self.load_adapter(adapter)
         results: list[dict[str, Any]] = []
@@ -467,14 +469,13 @@ class Run:
             )
             patients = layout.read_patient_cells(file)
             for row in check.read(file, layout):
+                results.append(result := {})
+                with suppress(KeyError, InvalidRecordError):
+                    result["patient"] = parse_text("patient", patients[row.number])
                 try:
                     examples.append(self._kind.parse_input(layout, row.require_fields()))
                 except (InvalidRecordError, InvalidInputError) as reason:
-                    results.append({"error": f"{file.unit} {row.number}: {reason}"})
-                else:
-                    results.append(
-                        {"patient": parse_text("patient", patients[row.number])} if patients else {}
-                    )
+                    result["error"] = f"{file.unit} {row.number}: {reason}"
         contradictions, warnings = check.review()
         refuse_contradictions(contradictions)
         for warning in warnings:

@@ -9,6 +9,7 @@ Shapes: B series, T readings, W windows, L readings per window, C channels (the 
 import math
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import reduce
 from pathlib import Path
 from typing import Annotated
 
@@ -21,8 +22,10 @@ from torch import Tensor, nn
 
 from contracts.spec_model import SpecModel
 from contracts.task.data import ModuleData
+from contracts.task.dictionary import Column
 from tier_local.common.errors import InvalidInputError
-from tier_local.learning.data.cells import parse_cell, parse_list, parse_number
+from tier_local.learning.data.cells import MAX_MAGNITUDE, parse_cell, parse_list, parse_number
+from tier_local.learning.data.dictionary import CellReader
 from tier_local.learning.data.disclosure import find_contribution_limit
 from tier_local.learning.data.records import InvalidRecordError
 from tier_local.learning.data.row_files import RowFile
@@ -75,6 +78,24 @@ class Forecaster(nn.Module):
         return target_WL[:, -1] + self._change_scale * correction_W1[:, 0]
 
 
+class _CheckedForecaster(nn.Module):
+    """Returns NaN for a window with a reading that is missing, or that the dictionary rules out."""
+
+    def __init__(self, model: nn.Module, columns: Sequence[Column]) -> None:
+        super().__init__()
+        self.model, self._columns = model, columns
+
+    def forward(self, windows_WLC: Tensor) -> Tensor:
+        is_valid_WL = (windows_WLC.abs() <= MAX_MAGNITUDE).all(dim=2)
+        for channel, column in enumerate(self._columns):
+            values_WL, valid = windows_WLC[:, :, channel], column.constraints
+            tests = [values_WL != code for code in column.missing_numbers]
+            tests += [] if valid.minimum is None else [values_WL >= valid.minimum]
+            tests += [] if valid.maximum is None else [values_WL <= valid.maximum]
+            is_valid_WL = reduce(torch.logical_and, tests, is_valid_WL)
+        return torch.where(is_valid_WL.all(dim=1), self.model(windows_WLC), math.nan)
+
+
 class Forecasting(ModuleKind[ForecastingOptions]):
     """Predicts the target series from its own past, and from that of any input series."""
 
@@ -92,6 +113,13 @@ class Forecasting(ModuleKind[ForecastingOptions]):
         super().__init__(data, model_folder)
         if self.options.features.keys() != set(data.columns):
             raise InvalidInputError("data/options: features must describe exactly the inputs and the target")
+        # The mean of a step's integers can be a fraction.
+        self._columns = {
+            name: data.dictionary.get(name, Column(type="number")).model_copy(update={"type": "number"})
+            for name in data.columns
+        }
+        # The records may have been registered for another task.
+        self._readers = [CellReader(name, each) for name, each in self._columns.items()]
 
     @classmethod
     def calibrate(cls, data: ModuleData, rows: Sequence[Fields], model_folder: Path | None) -> Fields:
@@ -126,11 +154,23 @@ class Forecasting(ModuleKind[ForecastingOptions]):
 
     def parse(self, fields: Fields) -> tuple[_Array, _Array]:
         """Return the windows without a missing reading, `(W, L, C)`, and their targets, `(W,)`."""
-        return _cut_windows(fields, self.data, self.options)
+        series = {each.name: each.convert(fields[each.name]) for each in self._readers}
+        return _cut_windows(series, self.data, self.options)
 
     def synthesize(self, label: int) -> tuple[_Array, _Array]:
         """Return one window of zeros."""
         return np.zeros((1, self.options.context_length, len(self.data.columns))), np.zeros(1)
+
+    def build_probes(self) -> list[NDArray[np.float32]]:
+        """Return windows of valid readings, which are all that an export judges."""
+        random, channels = np.random.RandomState(0), []
+        for reader in self._readers:
+            scale, valid = self.options.features[reader.name], reader.column.constraints
+            numbers = [scale.mean + z * scale.std for z in (0, 1, -1)]
+            numbers += [end for end in (valid.minimum, valid.maximum) if end is not None]
+            kept = [each for each in numbers if reader.convert(each) is not None]
+            channels.append(random.choice(kept[:3] or numbers, (4, 1, self.options.context_length)))
+        return list(np.stack(channels, axis=3).astype(np.float32))
 
     def build_model(self) -> nn.Module:
         """Return a model that starts as the last-value forecast."""
@@ -170,8 +210,10 @@ class Forecasting(ModuleKind[ForecastingOptions]):
         length, horizon = self.options.context_length, self.options.horizon
         latest_LC = _parse_series(fields, self.data)[-length:]
         if len(latest_LC) < length or np.isnan(latest_LC).any():
-            raise InvalidRecordError(self.data.target, f"a forecast needs the last {length} readings")
-        series = np.pad(latest_LC, [(0, horizon), (0, 0)]).T.tolist()
+            raise InvalidRecordError(
+                self.data.target, f"a forecast needs the last {length} readings, each within the task's range"
+            )
+        series = np.pad(latest_LC, [(0, horizon), (0, 0)], "edge").T.tolist()
         return {**fields, **dict(zip(self.data.columns, series, strict=True))}
 
     def decode(self, outputs: Tensor, example: ArrayExample) -> Fields:
@@ -194,9 +236,14 @@ class Forecasting(ModuleKind[ForecastingOptions]):
         names = escape_markdown(", ".join(columns))
         description = (
             f"`inputs` holds the last {length} raw readings, oldest first, of: {names}. "
-            f"The forecast is for {self.options.horizon} step(s) after the last."
+            f"The forecast is for {self.options.horizon} step(s) after the last. **The model cannot judge "
+            "a window with a reading that is missing, or that this list does not allow, and returns NaN for "
+            "it.**\n"
         )
-        return save_onnx(model, [length, len(columns)], description, folder)
+        for name, column in self._columns.items():
+            description += "\n" + escape_markdown(f"* {name}: {column}")
+        checked = _CheckedForecaster(model, list(self._columns.values()))
+        return save_onnx(checked, [length, len(columns)], description, folder)
 
 
 def _parse_series(fields: Fields, data: ModuleData) -> _Array:
@@ -218,5 +265,5 @@ def _cut_windows(fields: Fields, data: ModuleData, window: ForecastWindow) -> tu
     targets_W = values_TC[span - 1 :, -1]
     is_complete_W = ~(np.isnan(windows_WLC).any(axis=(1, 2)) | np.isnan(targets_W))
     if not is_complete_W.any():
-        raise InvalidRecordError(data.target, "every window has a missing reading")
+        raise InvalidRecordError(data.target, "every window has a missing or invalid reading")
     return windows_WLC[is_complete_W], targets_W[is_complete_W]

@@ -8,6 +8,7 @@ import re
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
@@ -15,19 +16,24 @@ import numpy as np
 from numpy.typing import NDArray
 
 from collegium.common.system.files import atomic_write
-from contracts.task.dictionary import Column
+from contracts.task.dictionary import Column, Constraints
 from contracts.task.tags import MAX_Z_SCORE
 from tier_local.learning.data.cells import (
+    MAX_MAGNITUDE,
     MISSING_CATEGORIES,
     NULL_CELLS,
     format_csv,
     normalize_label,
     parse_category,
 )
+from tier_local.learning.data.dictionary import CellReader
+from tier_local.learning.data.records import InvalidRecordError
 from tier_local.learning.kinds.features import Scale
 from tier_local.learning.kinds.model_card import escape_markdown
 
 COEFFICIENTS_FILE = "coefficients.csv"
+_INVALID = np.float32(math.inf)
+"""Stands for an invalid value in the model's matrix, as NaN does for a missing one."""
 _NULLS = ("None", *NULL_CELLS)
 """ONNX Runtime turns Python's None into text, so unlike in a file, the text counts as missing."""
 _COEFFICIENTS_USAGE = f"""`{COEFFICIENTS_FILE}` has the same model in raw units. For each `outcome`, add up:
@@ -35,7 +41,10 @@ _COEFFICIENTS_USAGE = f"""`{COEFFICIENTS_FILE}` has the same model in raw units.
 * the `intercept`;
 * each `number`'s coefficient times the patient's value, clipped to `minimum` and `maximum`;
 * the coefficient of the patient's `category`, or of `other`, which is 0 for the `reference`;
-* for each value that counts as missing, the coefficient of `missing`, and take `reference` as the value.
+* for each missing value, the coefficient of `missing`, and take `reference` as the value.
+
+The model cannot judge a patient with a number outside `valid_from` and `valid_to`, or with a category that
+has no coefficient.
 
 """
 
@@ -51,11 +60,26 @@ class TableInput:
 
     @property
     def allows_other(self) -> bool:
-        """Whether unlisted categories have an input of their own, instead of counting as missing."""
+        """Whether unlisted categories have an input of their own, instead of being invalid."""
         return self.column is None or self.column.allow_other or not self.column.categories
 
-    def list_probes(self) -> list[Any]:
-        """Return cells that take every way through `name_inputs`, a typical one first."""
+    def list_probes(self, *, are_valid: bool = True) -> list[Any]:
+        """Return the valid or the invalid cells that take every way through `name_inputs`, typical first."""
+        return [cell for cell in self._list_cells() if self._accepts(cell) == are_valid]
+
+    @cached_property
+    def _reader(self) -> CellReader | None:
+        return CellReader(self.name, self.column) if self.column else None
+
+    def _accepts(self, cell: Any) -> bool:
+        try:
+            if self._reader:
+                self._reader.read(cell)
+        except InvalidRecordError:
+            return False
+        return True
+
+    def _list_cells(self) -> list[Any]:
         column = self.column or Column(type="number")
         if self.scale is None:
             texts = [*self.categories, *column.missing_values]
@@ -96,8 +120,22 @@ class LinearPredictor:
     description: str
 
 
+def build_invalid_feed(inputs: Sequence[TableInput]) -> dict[str, NDArray[Any]]:
+    """Return an ONNX file's inputs for rows that each have one invalid value."""
+    invalid = [(each.name, cell) for each in inputs for cell in each.list_probes(are_valid=False)]
+    invalid += [(each.name, math.inf) for each in inputs if each.scale][:1]
+    feed = {}
+    for each in inputs:
+        typical = each.list_probes()[0]
+        feed[each.name] = each.to_array([cell if name == each.name else typical for name, cell in invalid])
+    return feed
+
+
 def name_inputs(file: Path, inputs: Sequence[TableInput]) -> None:
-    """Replace an ONNX file's matrix of numbers and category indices by one raw input for each column."""
+    """Replace an ONNX file's matrix of numbers and category indices by one raw input for each column.
+
+    A row with an invalid value gets NaN. Unlike a second output, no caller can overlook that.
+    """
     import onnx
 
     # Inputs share their namespace with all other values of the graph.
@@ -113,12 +151,17 @@ def name_inputs(file: Path, inputs: Sequence[TableInput]) -> None:
         element = onnx.TensorProto.STRING if each.scale is None else onnx.TensorProto.DOUBLE
         graph.input.append(onnx.helper.make_tensor_value_info(each.name, element, ["batch"]))
     columns = [builder.add("Unsqueeze", builder.encode(each), np.array([1], np.int64)) for each in inputs]
-    nodes = [*builder.nodes, onnx.helper.make_node("Concat", columns, [matrix], axis=1), *graph.node]
+    builder.nodes += [onnx.helper.make_node("Concat", columns, [matrix], axis=1), *graph.node]
+    flags = builder.add("CastLike", builder.add("IsInf", matrix), _INVALID)
+    has_columns = len(graph.output[0].type.tensor_type.shape.dim) > 1
+    counts = builder.add("ReduceSum", flags, np.array([1], np.int64), keepdims=int(has_columns))
+    is_invalid = builder.add("Greater", counts, np.float32(0))
+    result = builder.add("Where", is_invalid, np.float32(math.nan), graph.output[0].name)
     if output not in names:
-        nodes.append(onnx.helper.make_node("Identity", [graph.output[0].name], [output]))
-        graph.output[0].name = output
+        builder.nodes.append(onnx.helper.make_node("Identity", [result], [output]))
+    graph.output[0].name = result if output in names else output
     graph.ClearField("node")
-    graph.node.extend(nodes)
+    graph.node.extend(builder.nodes)
     graph.initializer.extend(builder.constants)
     atomic_write(file, model.SerializeToString())
 
@@ -127,8 +170,8 @@ def describe_inputs(inputs: Sequence[TableInput]) -> tuple[str, str]:
     """Return the model card's list of the inputs, and Python source for a feed of one typical row."""
     lines = [
         "The model has one input for each column, with one raw value per row: numbers as float64 with NaN if "
-        "missing, and categories as strings, which are empty if missing. **A value that this list does not "
-        "allow counts as missing.**\n"
+        "missing, and categories as strings, which are empty if missing. **The model cannot judge a row with "
+        "a value that this list does not allow, and returns NaN for it.**\n"
     ]
     feed = ""
     for each in inputs:
@@ -187,12 +230,15 @@ def save_coefficients(rows: Sequence[dict[str, Any]], predictor: LinearPredictor
 
 def _list_terms(source: TableInput, missing: float, present: Sequence[float]) -> Iterator[dict[str, Any]]:
     if scale := source.scale:
+        valid = source.column.constraints if source.column else Constraints()
+        ends = {"valid_from": valid.minimum, "valid_to": valid.maximum}
         yield {
             "term": "number",
             "unit": (source.column and source.column.unit) or "",
             "coefficient": present[0] / scale.std,
             "minimum": scale.mean - MAX_Z_SCORE * scale.std,
             "maximum": scale.mean + MAX_Z_SCORE * scale.std,
+            **{name: end for name, end in ends.items() if end is not None},
         }
         yield {"term": "missing", "reference": scale.mean, "coefficient": missing}
         return
@@ -228,21 +274,26 @@ class _GraphBuilder:
         return result
 
     def encode(self, source: TableInput) -> str:
-        """Add the nodes that give a column's float32 number or category index, and NaN if it is missing."""
+        """Add the nodes that give a column's float32 number or category index, or else NaN or `_INVALID`."""
         name, missing = source.name, np.float32(math.nan)
-        value: Any = np.float32(len(source.categories)) if source.allows_other else missing
+        value: Any = np.float32(len(source.categories)) if source.allows_other else _INVALID
         if source.scale is None:
             for pattern, index in _list_patterns(source):
                 matches = self.add("RegexFullMatch", name, pattern=rf"[\s\pZ]*(?:{pattern})[\s\pZ]*")
                 value = self.add("Where", matches, np.float32(index), value)
             return str(value)
         column, value = source.column or Column(type="number"), self.add("CastLike", name, missing)
-        tests = [("Less", column.constraints.minimum), ("Greater", column.constraints.maximum)]
-        for operator, number in tests + [("Equal", code) for code in column.missing_numbers]:
-            if number is not None:
-                value = self.add("Where", self.add(operator, name, np.float64(number)), missing, value)
+        tests = [
+            ("Greater", self.add("Abs", name), MAX_MAGNITUDE, _INVALID),
+            ("Less", name, column.constraints.minimum, _INVALID),
+            ("Greater", name, column.constraints.maximum, _INVALID),
+        ]
         if column.type == "integer":
-            value = self.add("Where", self.add("Equal", name, self.add("Round", name)), value, missing)
+            tests.append(("Greater", self.add("Sub", name, self.add("Floor", name)), 0, _INVALID))
+        tests += [("Equal", name, code, missing) for code in column.missing_numbers]
+        for operator, operand, number, result in tests:
+            if number is not None:
+                value = self.add("Where", self.add(operator, operand, np.float64(number)), result, value)
         return str(value)
 
 

@@ -28,6 +28,7 @@ from tier_local.common.errors import InvalidInputError
 from tier_local.extras.kinds.table_export import (
     LinearPredictor,
     TableInput,
+    build_invalid_feed,
     compute_coefficients,
     describe_inputs,
     name_inputs,
@@ -38,7 +39,7 @@ from tier_local.learning.data.dictionary import CellReader
 from tier_local.learning.data.disclosure import MIN_PATIENTS
 from tier_local.learning.data.records import InvalidRecordError
 from tier_local.learning.kinds.base import ExportOptions
-from tier_local.learning.kinds.export_check import reloading, require_same_outputs
+from tier_local.learning.kinds.export_check import ExportMismatchError, reloading, require_same_outputs
 from tier_local.learning.kinds.features import UNUSUAL_BINS, Bins, Scale, choose_bins
 from tier_local.learning.kinds.layers import (
     ONNX_FILE,
@@ -263,9 +264,12 @@ class Tabular(ModuleKind[_OptionsT]):
             return torch.tensor([row[1:] or row[0] for row in rows])
 
         with reloading(folder):
-            feed = {each.name: each.to_array(columns[each.name]) for each in self._list_inputs()}
-            exported = OnnxModule(folder / ONNX_FILE).run(feed)
+            file, inputs = OnnxModule(folder / ONNX_FILE), self._list_inputs()
+            exported = file.run({each.name: each.to_array(columns[each.name]) for each in inputs})
+            unjudged = file.run(build_invalid_feed(inputs))
         require_same_outputs(folder, exported, predict(trained), predict(untrained))
+        if not unjudged.isnan().all():
+            raise ExportMismatchError(folder, "that it judges invalid values")
 
     def _list_inputs(self) -> list[TableInput]:
         return [
@@ -288,7 +292,7 @@ class Tabular(ModuleKind[_OptionsT]):
         """Return what the outputs of a model without hidden layers stand for."""
 
     def _parse_inputs(self, fields: Fields) -> list[float]:
-        fields = {**fields, **{each.name: each.convert(fields[each.name]) for each in self._readers}}
+        fields = {**fields, **{each.name: each.read(fields[each.name]) for each in self._readers}}
         return [_parse_feature(name, each, fields[name]) for name, each in self._features.items()]
 
 

@@ -23,7 +23,7 @@ _NAMED_NUMBERS = {"true": 1.0, "false": 0.0} | dict.fromkeys(_MISSING, math.nan)
 EVENT_CODES = {"1": 1.0, "true": 1.0, "yes": 1.0, "0": 0.0, "false": 0.0, "no": 0.0, "": math.nan}
 _RARE_SPELLING = 0.1
 """A label's spelling is merged into the most common one if it is less frequent than this ratio."""
-_MAX_MAGNITUDE = 1e18
+MAX_MAGNITUDE = 1e18
 """The square of a larger number could overflow float32."""
 
 
@@ -91,7 +91,7 @@ def parse_number(field: str, value: Any) -> float:
         number = math.nan if value is None else float(value)
     except (TypeError, ValueError, OverflowError):
         raise InvalidRecordError(field, "not a number with a decimal point, such as 5.4") from None
-    if abs(number) > _MAX_MAGNITUDE:
+    if abs(number) > MAX_MAGNITUDE:
         raise InvalidRecordError(field, "too large a number")
     return number
 

@@ -39,7 +39,8 @@ class Finding(Enum):
     BLANK = auto()
 
 
-UNREADABLE = (Finding.DECIMAL_COMMA, Finding.NOT_A_NUMBER)
+class InvalidValueError(InvalidRecordError):
+    """The dictionary rules a value out, so no model can judge its record."""
 
 
 class CellReader:
@@ -67,13 +68,23 @@ class CellReader:
         self._spellings = {key: alike[0] for key, alike in spellings.items() if len(alike) == 1}
 
     def convert(self, cell: Any, observe: Callable[[Any, Finding | None], None] = lambda *_: None) -> Any:
+        """Like `read`, but return None for an invalid value. A model must not get that as an input."""
+        try:
+            return self.read(cell, observe)
+        except InvalidValueError:
+            return None
+
+    def read(self, cell: Any, observe: Callable[[Any, Finding | None], None] = lambda *_: None) -> Any:
         """Return a cell or a series as a site stores it. What is no number stays, for the kind to reject.
+
+        An invalid reading leaves a gap in its series.
 
         Args:
             cell: A JSON value.
-            observe: Gets each value that is not missing, before any is dropped as invalid.
+            observe: Gets each value that is not missing, also an invalid one.
 
         Raises:
+            InvalidValueError: The value is outside the range, or no valid category.
             InvalidRecordError: The cell is nested where one value is needed.
         """
         is_number = self.column.type != "string"
@@ -84,8 +95,11 @@ class CellReader:
         value, finding = self._read_number(cell) if is_number else self._read_category(cell)
         if value is not None:
             observe(value, finding)
-        is_invalid = finding is Finding.UNLISTED and not self.column.allow_other
-        return None if is_invalid or finding is Finding.OUT_OF_RANGE else value
+        if finding is Finding.OUT_OF_RANGE:
+            raise InvalidValueError(self.name, f"not among the task's {describe_range(self.column)}")
+        if finding is Finding.UNLISTED and not self.column.allow_other:
+            raise InvalidValueError(self.name, "not among the task's categories")
+        return value
 
     @property
     def _has_own_unit(self) -> bool:
@@ -143,3 +157,8 @@ class CellReader:
         if group and re.fullmatch(rf"-?[1-9][0-9]{{0,2}}([{group}][0-9]{{3}})+([{decimal}][0-9]+)?", text):
             text = text.replace(group, "")
         return text.replace(decimal, ".")
+
+
+def describe_range(column: Column) -> str:
+    """Return a column's valid numbers in words, such as `integers from 0 up to 5`."""
+    return f"{column.type}s {column.constraints}".strip()

@@ -1,6 +1,6 @@
 """The comparison of a site's data with a task's data dictionary.
 
-A few invalid cells are typing errors, which get a warning. Many are a contradiction, which refuses the data.
+A few invalid cells reject their records, with a warning. Many are a contradiction, which refuses the data.
 Messages quote the task, and never a cell, except for a well-known missing code.
 """
 
@@ -19,7 +19,7 @@ from contracts.task.data import Data
 from contracts.task.dictionary import Column
 from tier_local.common.errors import DictionaryError, InvalidInputError
 from tier_local.learning.data.cells import EVENT_CODES, has_value
-from tier_local.learning.data.dictionary import UNREADABLE, CellReader, Finding
+from tier_local.learning.data.dictionary import CellReader, Finding, InvalidValueError, describe_range
 from tier_local.learning.data.dictionary_draft import find_missing_codes, is_zero_apart
 from tier_local.learning.data.identifier_columns import split_words
 from tier_local.learning.data.image_scale import IMAGE_KINDS, ImageReader, explain_finding, parse_scale
@@ -37,6 +37,7 @@ _UNIT_RATIO = 6
 """Below that of most pairs of units, such as 7.5 mmHg per kPa, and above that of adults to most children."""
 _AGE = re.compile(r"(^|_)(age|alter)(_|$)")
 _CONFIRM = "; if they are right, set confirmed = true there"
+_LEFT_OUT = ", or else no model learns from or judges their records"
 _MISSING_CODE = f"looks like a code for missing values; add it to missingValues in the mapping{_CONFIRM}"
 
 
@@ -85,7 +86,7 @@ class DictionaryCheck:
 
     def __init__(self, data: Data, rules: Mapping[str, ColumnMapping]) -> None:
         names = (*data.columns, *data.subgroup_columns)
-        self._outcomes, self._event = data.outcomes, data.event
+        self._columns, self._outcomes, self._event = set(data.columns), data.outcomes, data.event
         self._readers = {
             name: CellReader(name, column, rules.get(name))
             for name in names
@@ -106,27 +107,40 @@ class DictionaryCheck:
             raise InvalidInputError(sanitize_line(f"the mapping: {'; '.join(errors)}"))
 
     def read(self, file: RowFile, layout: Layout) -> Iterator[Row]:
-        """Return a file's records with the task's values. One with an unreadable number holds the error."""
-        return layout.read(file, partial(self._convert, file))
+        """Return a file's records with the task's values. One with an invalid value holds the error."""
+        return layout.read(file, partial(self._convert, file, layout.has_readings))
 
-    def _convert(self, file: RowFile, fields: Mapping[str, Any], number: int) -> dict[str, Any]:
+    def _convert(
+        self, file: RowFile, is_reading: bool, fields: Mapping[str, Any], number: int
+    ) -> dict[str, Any]:
         location = f"{file.path.name} {file.unit} {number}"
         site = file.sites[number] if isinstance(file, PooledTable) else ""
-        return self.convert(fields, location, site)
+        return self.convert(fields, location, site, is_reading=is_reading)
 
-    def convert(self, fields: Mapping[str, Any], location: str, site: str = "") -> dict[str, Any]:
-        """Return one row with the task's values. Raises `InvalidRecordError` for an unreadable number."""
-        converted, unreadable = dict(fields), []
+    def convert(
+        self, fields: Mapping[str, Any], location: str, site: str = "", *, is_reading: bool = False
+    ) -> dict[str, Any]:
+        """Return one row with the task's values. In one reading of a series, an invalid value becomes NaN.
+
+        Raises:
+            InvalidRecordError: A number is unreadable, or an input or an outcome is invalid.
+        """
+        converted, errors = dict(fields), list[InvalidRecordError]()
         for name, reader in self._readers.items():
             if name in fields:
                 tally = self._tallies[name][site]
-                value = reader.convert(fields[name], partial(tally.add, location))
+                try:
+                    value = reader.read(fields[name], partial(tally.add, location))
+                except InvalidValueError as error:
+                    # Any other column only forms subgroups.
+                    value = math.nan if name in self._columns else None
+                    errors += [error] if name in self._columns and not is_reading else []
                 tally.blanks += value is None and not has_value(fields[name])
                 converted[name] = value
                 if isinstance(value, str) and reader.column.type != "string":
-                    unreadable.append(name)
-        if unreadable:
-            raise InvalidRecordError(unreadable[0], "not a number with a decimal point, such as 5.4")
+                    errors.append(InvalidRecordError(name, "not a number with a decimal point, such as 5.4"))
+        if errors:
+            raise errors[0]
         return converted
 
     def review(self) -> tuple[list[str], list[str]]:
@@ -218,11 +232,14 @@ def _describe_column(data: Data, name: str, own: ColumnMapping | None) -> Column
 
 
 def _judge_invalid_numbers(column: Column, tally: _Tally) -> Iterator[_Problem]:
-    allowed = f"{column.type}s {column.constraints}".strip() + _format_unit(column)
+    allowed = describe_range(column) + _format_unit(column)
     texts = {
         Finding.DECIMAL_COMMA: 'have a comma; set decimalChar = "," or groupChar = "," in the mapping',
         Finding.NOT_A_NUMBER: "are not numbers; list them under values or missingValues in the mapping",
-        Finding.OUT_OF_RANGE: f"are not {allowed}; give a factor, values or missingValues in the mapping",
+        Finding.OUT_OF_RANGE: (
+            f"are not {allowed}; give a factor, values or missingValues in the mapping, or if they are "
+            "right, have the task's author widen the range"
+        ),
     }
     for finding in tally.findings:
         if finding is Finding.LIMIT:
@@ -230,8 +247,7 @@ def _judge_invalid_numbers(column: Column, tally: _Tally) -> Iterator[_Problem]:
         elif tally.is_frequent(finding):
             yield _Problem(texts[finding], True, finding)
         else:
-            effect = "their records are rejected" if finding in UNREADABLE else "they count as missing"
-            yield _Problem(f"{texts[finding]}, or else {effect}", False, finding)
+            yield _Problem(texts[finding] + _LEFT_OUT, False, finding)
 
 
 def _judge_distribution(reader: CellReader, counts: Counter[Any]) -> Iterator[_Problem]:
@@ -284,9 +300,7 @@ def _judge_categories(reader: CellReader, tally: _Tally) -> Iterator[_Problem]:
     text = f"are not among {quote_all(listed)}; list them under values or missingValues in the mapping"
     if not reader.column.allow_other:
         refuses = tally.is_frequent(Finding.UNLISTED)
-        yield _Problem(
-            text if refuses else f"{text}, or else they count as missing", refuses, Finding.UNLISTED
-        )
+        yield _Problem(text if refuses else text + _LEFT_OUT, refuses, Finding.UNLISTED)
     elif not reader.own.confirmed and _is_respelt(listed, tally):
         yield _Problem(text + _CONFIRM, True, Finding.UNLISTED)
     else:

@@ -28,6 +28,11 @@ _Entry = dict[str, Any]
 MISSING_WORDS = re.compile(
     r"unk(nown)?|missing|not \w+|n\.? ?[ad]\.?|k\.? ?a\.?|#n/a|nan|null|-+|unbekannt", re.IGNORECASE
 )
+_EXTREME_WORDS = re.compile(
+    r"[<>≤≥↑↓].*|[-+]?inf(inity)?|h+|l+|hi|lo|.*\b(high|low|hoch|niedrig|above|below|over(flow)?|range)\b.*",
+    re.IGNORECASE,
+)
+"""What an instrument reports beyond its range. Such a value is not missing."""
 _HIGH_CODES = (9, 77, 88, 99, 99.9, 777, 888, 997, 998, 999, 999.9, 7777, 8888, 9998, 9999, 99999, 999999)
 _LOW_CODES = (-1, -7, -8, *(-code for code in _HIGH_CODES))
 _CODE_NAME = re.compile(
@@ -244,7 +249,11 @@ def _propose_notation(name: str, texts: Texts, own: _Entry, doubts: Doubts) -> _
         doubts.add(name, f"the comma is read as {meaning}; if wrong, set decimalChar and groupChar")
         entry |= separators
     shared = list_shared([text for text in each if text not in numeric] for each in texts)
-    if words := [text for text in shared if len(text) <= _MAX_CHARACTERS][:_FEW_VALUES]:
+    if extreme := set(filter(_EXTREME_WORDS.fullmatch, shared)):
+        doubts.add(name, "words for extreme values reject their records; give their numbers in a mapping")
+    if words := [each for each in shared if len(each) <= _MAX_CHARACTERS and each not in extreme][
+        :_FEW_VALUES
+    ]:
         entry.setdefault("missingValues", words)
     return entry
 

@@ -183,7 +183,7 @@ class ImageReader(CellReader):
         if keys & _CONVERSION_KEYS and not isinstance(self.scale.window, IntensityWindow):
             yield f"the task has no fixed window, so {self.name!r} takes no unit, factor or offset"
 
-    def convert(self, cell: Any, observe: Callable[[Any, Finding | None], None] = lambda *_: None) -> Any:
+    def read(self, cell: Any, observe: Callable[[Any, Finding | None], None] = lambda *_: None) -> Any:
         """Return an image for the kind, which rejects one that contradicts the task. See `CellReader`."""
         pixels, keys = Pixels.decode(self.name, cell), self.own.model_fields_set
         values = pixels.values

@@ -33,6 +33,11 @@ class Layout:
     columns: Columns
     unused: tuple[str, ...] = ()
 
+    @property
+    def has_readings(self) -> bool:
+        """Whether each row is one reading of a series."""
+        return False
+
     def open(self, file: RowFile) -> RowFile:
         """Return the file with any columns that the layout adds to it."""
         return file

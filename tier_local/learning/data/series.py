@@ -17,8 +17,8 @@ _MAX_GAP_STEPS = 100
 _MAX_SERIES_VALUES = 20_000
 """Keeps a record well below its size limit."""
 
-_Reading = tuple[float, int, list[float]]
-"""The time in minutes, the row's number, and the value of each column."""
+_Reading = tuple[float, int, list[float | None]]
+"""The time in minutes, the row's number, and the value of each column: None if missing, NaN if invalid."""
 
 
 def collect_series(
@@ -26,7 +26,8 @@ def collect_series(
 ) -> Iterator[Row]:
     """Yield the unusable rows, and then one row for each series, with a list in each column.
 
-    Readings in the same step are averaged, and a step without any is None. A long gap starts a new series.
+    Readings in the same step are averaged, and a step without any, or with an invalid one, is None. A long
+    gap starts a new series.
 
     Args:
         rows: In any order, each with `patient`, `time` (ISO 8601) and the columns.
@@ -43,7 +44,7 @@ def collect_series(
         try:
             fields = row.require_fields()
             concepts.add(str(fields.get(CONCEPT)))
-            values = [parse_number(column, fields[column]) for column in columns]
+            values = [_parse_value(column, fields[column]) for column in columns]
             reading = _parse_minutes(fields["time"]), row.number, values
             by_patient[fields["patient"]].append(reading)
             if constants:
@@ -74,8 +75,14 @@ def _cut(readings: Sequence[_Reading], step_minutes: float, max_steps: int) -> I
 
 
 def _average(readings: Sequence[_Reading], column: int) -> float | None:
-    present = [values[column] for *_, values in readings if not math.isnan(values[column])]
-    return fmean(present) if present else None
+    present = [value for *_, values in readings if (value := values[column]) is not None]
+    return fmean(present) if present and not any(map(math.isnan, present)) else None
+
+
+def _parse_value(column: str, cell: object) -> float | None:
+    number = parse_number(column, cell)
+    # Only `DictionaryCheck` gives a float that is NaN.
+    return None if math.isnan(number) and not isinstance(cell, float) else number
 
 
 def _parse_minutes(value: object) -> float:

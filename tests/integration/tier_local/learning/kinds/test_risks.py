@@ -35,7 +35,7 @@ CLEAN = [
 CLEAN = [{name: row[name] for name in ("age", "lactate", "ward")} for row in CLEAN]
 UNTIDY = [
     {"age": age, "lactate": 2, "ward": ward}
-    for age, ward in [(99.9, " ICU."), (110.2, "Unknown"), (math.nan, math.nan), (50, "N/A"), (50, "")]
+    for age, ward in [(99.9, " ICU."), (110.1, "Unknown"), (math.nan, math.nan), (50, "N/A"), (50, "")]
 ]
 
 
