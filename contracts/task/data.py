@@ -137,6 +137,8 @@ class _LanguageData(_Data):
             continues the prompt.
         system: System message for records that do not have their own.
         max_tokens: The most tokens that the model sees at once.
+        expected_tokens: A length that most records are expected to stay within. Sites size their passes and
+            caches by it, and longer records are learnt all the same. Default: ``max_tokens``.
         too_long: ``skip`` drops longer records. ``cut`` truncates the end of the prompt text (``choices``) or
             of the completion (``chat``). ``split`` learns all of a note or conversation, in windows.
         trainer_roles: The columns that a plugin's trainer gets instead of messages, each with its role.
@@ -146,6 +148,7 @@ class _LanguageData(_Data):
     template: Literal["model", "plain", "raw"] = "model"
     system: Annotated[str, StringConstraints(min_length=1, max_length=10_000)] | None = None
     max_tokens: Annotated[int, Field(ge=2, le=1 << 20)]
+    expected_tokens: Annotated[int, Field(ge=2, le=1 << 20)] | None = Field(None, exclude_if=not_)
     too_long: Literal["skip", "cut", "split"] = "skip"
     trainer_roles: dict[ShortName, TrainerRole] = Field(default={}, max_length=64)
     image: ImageSettings | None = Field(None, exclude_if=not_)
@@ -155,6 +158,11 @@ class _LanguageData(_Data):
     dictionary: ClassVar[Mapping[str, Column]] = {}
     subgroups: ClassVar[Mapping[str, Subgroup]] = {}
     subgroup_columns: ClassVar[tuple[str, ...]] = ()
+
+    @property
+    def planned_tokens(self) -> int:
+        """`expected_tokens`, within `max_tokens`."""
+        return min(self.expected_tokens or self.max_tokens, self.max_tokens)
 
     @property
     def can_chat(self) -> bool:

@@ -11,6 +11,7 @@ from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
 
 from collegium.common.cli.output import print_status, progress_bars
+from contracts.task import TaskSpec
 from contracts.task.parent import Parent
 from contracts.task.probes import NO_SCORES_NOTICE
 from contracts.task.training import BUILTIN_TRAINER, MIN_MASKING_SITES
@@ -23,7 +24,7 @@ from tier_local.common.errors import InvalidInputError
 from tier_local.common.files import make_output_folder
 from tier_local.common.parallel import count_cores
 from tier_local.learning.data.mapping import TomlSource
-from tier_local.learning.data.records import TEST_FILE, TRAINING_FILE
+from tier_local.learning.data.records import TEST_FILE, TRAINING_FILE, read_json_lines
 from tier_local.learning.data.tables import DataSource
 from tier_local.learning.evaluation.results import BASE, FEDERATED, LOSS, ROUND_PREFIX
 from tier_local.learning.run import HOSPITALS_FOLDER, RoundSummary, Run
@@ -41,6 +42,7 @@ if TYPE_CHECKING:
     from deploy.consortium.deployed.consortium import DeployedConsortium, LocalDeployment
 
 _MAX_THREADS = 256
+_BYTES_PER_TOKEN = 3
 _EXTERNAL = "external"
 
 
@@ -400,7 +402,7 @@ def _start(
 
 def _choose_workers(task: Task, consortium: Consortium) -> list[dict[str, str]]:
     """Return the workers for a consortium's hospitals, and say how to use any cores that they leave idle."""
-    cost, threads = task.load_kind().estimate_cost(consortium.task.spec), consortium.threads
+    cost, threads = task.load_kind().estimate_cost(_expect_longest_record(consortium)), consortium.threads
     model_bytes = cost.get("weight_bytes", 0) + cost.get("step_cpu_memory_bytes", 0)
     sites = sum(map(len, consortium.training_folders.values()))
     workers = plan_workers(sites, threads, int(model_bytes), _estimate_gpu_bytes(consortium, cost))
@@ -409,6 +411,17 @@ def _choose_workers(task: Task, consortium: Consortium) -> list[dict[str, str]]:
         status += f"; --threads {max_threads} would use all cores"
     print_status(status)
     return workers
+
+
+def _expect_longest_record(consortium: Consortium) -> TaskSpec:
+    """Return the spec for estimates of memory: the records may be far longer than the draft's sample."""
+    spec = consortium.task.spec
+    if spec.data.max_tokens is None or spec.data.image:
+        return spec
+    folders = (folder for each in consortium.training_folders.values() for folder in each.values())
+    longest_bytes = max(len(line) for each in folders for line in read_json_lines(each / TRAINING_FILE))
+    tokens = max(spec.data.planned_tokens, longest_bytes // _BYTES_PER_TOKEN)
+    return spec.model_copy(update={"data": spec.data.model_copy(update={"expected_tokens": tokens})})
 
 
 def _estimate_gpu_bytes(consortium: Consortium, cost: Mapping[str, float]) -> int | None:

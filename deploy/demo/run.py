@@ -7,11 +7,13 @@ from typing import Any
 
 from collegium.common.cli.output import print_status
 from contracts.task.base_model import FolderSource
+from contracts.task.data import require_language_data
 from deploy.consortium.deployed.consortium import LocalDeployment
 from deploy.consortium.layout import RunLayout
 from deploy.consortium.simulation import simulate
 from deploy.demo import icd10, random_llama, toy_data
 from deploy.demo.profile import DEMO, DEMO_PARAMETERS, Profile
+from tier_local.learning.data.mapping import KEEPS_ANY_SHARE
 from tier_local.learning.data.records import HELDOUT_FILE
 from tier_local.learning.models import model_cache
 from tier_local.learning.models.auto_class import load_config
@@ -67,6 +69,7 @@ def run_demo(profile: Profile, options: DemoOptions, deployment: LocalDeployment
             "hospitals": profile.hospitals_per_network,
             "skew": _SKEW,
             "limit": limit,
+            "mapping": KEEPS_ANY_SHARE,
             "seed": options.seed,
             "policy": POLICY | {"min_group_records": 1},
         }
@@ -116,7 +119,7 @@ def draft_trial(data: Path, profile: Profile, options: DemoOptions) -> tuple[Tas
         # All hospitals are on this machine, so short updates expose nothing.
         | {"inner_rounds": 1, "min_inner_steps": 1, "schedule": None},
     )
-    records = _TOKENS * DEMO_PARAMETERS // (parameters * task.settings["data"]["max_tokens"])
+    records = _TOKENS * DEMO_PARAMETERS // (parameters * require_language_data(task.spec.data).planned_tokens)
     return trial, min(_MAX_RECORDS, max(_MIN_RECORDS, records))
 
 

@@ -58,6 +58,8 @@ class Options:
             "rounds": self.rounds or (1 if self.small else None),
             # The small form's hospitals hold out too few records for groups.
             "policy": {"min_group_records": 1} if self.small else None,
+            # The examples' tasks truncate long texts, so that they run on a CPU.
+            "mapping": {"max_left_out": 1},
             "out": self.out / task.spec.name,
             "threads": self.threads,
         }

@@ -63,7 +63,7 @@ def train(context: TrainingContext) -> Tensors:
 def build_config(context: TrainingContext) -> SFTConfig:
     """Translate the task's training options into TRL's."""
     training = context.spec.training
-    max_size = training.micro_batch_size or max(1, MICRO_BATCH_TOKENS // context.spec.data.max_tokens)
+    max_size = training.micro_batch_size or max(1, MICRO_BATCH_TOKENS // context.spec.data.planned_tokens)
     micro_batch_size = max(size for size in range(1, max_size + 1) if training.batch_size % size == 0)
     return SFTConfig(
         max_steps=len(context.learning_rates),

@@ -80,6 +80,14 @@ class DictionaryError(InvalidInputError):
         return CommandError(str(self), code="contradicts_dictionary", exit_code=self.exit_code)
 
 
+class DataLeftOutError(InvalidInputError):
+    """A task would reject or truncate too much of a hospital's data."""
+
+    def for_operator(self) -> CommandError:
+        """Return the message with a code of its own."""
+        return CommandError(str(self), code="data_left_out", exit_code=self.exit_code)
+
+
 class ModelNotFoundError(InvalidInputError):
     """A task's base model is not in the cache."""
 

@@ -26,6 +26,7 @@ from contracts.task.defaults import DraftSettings, merge_settings
 from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError, JobFailedError, PolicyRefusalError, as_invalid_input
 from tier_local.extras.kinds import script as kinds
+from tier_local.learning.data.mapping import KEEPS_ANY_SHARE
 from tier_local.learning.data.records import Record
 from tier_local.learning.data.row_files import RowFile
 from tier_local.learning.kinds.base import AnyKind
@@ -96,7 +97,7 @@ class Script:
     def fit(self, settings: DraftSettings) -> dict[str, Any]:
         """Return a draft's settings with the script's model, the prefix of its names, and its steps."""
         task = Task(settings, self._cache)
-        records, kind = task.check(self._files).records, task.load_kind()
+        records, kind = task.check(self._files, mapping=KEEPS_ANY_SHARE).records, task.load_kind()
         if has_own_model := self.kind in kinds.SCRIPT_KINDS and kind.model_folder is None:
             records = kinds.select_readable(kind, records)
         limit = _PRETRAINED_RECORDS if kind.model_folder else _SCRATCH_RECORDS

@@ -8,7 +8,7 @@ the task's author chooses the limits, so counts or positions of the values outsi
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, Self
 
 from pydantic import BaseModel
 
@@ -18,10 +18,16 @@ from contracts.sanitize import quote, quote_all
 from contracts.task import TaskSpec
 from contracts.task.data import Data, is_builtin_kind
 from tier_local.common.errors import PolicyRefusalError
-from tier_local.learning.data.mapping import ColumnMapping
+from tier_local.learning.data.mapping import DEFAULT_MAX_LEFT_OUT, ColumnMapping
 from tier_local.learning.data.records import InvalidRecordError, Record, RecordReader, parse_record
+from tier_local.learning.tasks.left_out import TRUNCATED, leaves_out_too_much
 from tier_local.site.policy.budgets import Workload, round_down_count
 from tier_local.site.policy.schema import Policy
+
+if TYPE_CHECKING:
+    from tier_local.learning.tasks.check import CheckResult
+
+_LENGTH_PARTS = 100
 
 
 class DatasetCheck(BaseModel):
@@ -37,6 +43,29 @@ class DatasetCheck(BaseModel):
     warnings: int
 
 
+class Lengths(BaseModel):
+    """The lengths of a data set's records, in the tokens of one base model.
+
+    Attributes:
+        model_digest: That model.
+        tokens: The middle one of each of up to 100 equal parts of the sorted lengths.
+        longest: The greatest length.
+    """
+
+    model_digest: Digest
+    tokens: list[int]
+    longest: int
+
+    @classmethod
+    def from_check(cls, spec: TaskSpec, checked: "CheckResult") -> Self | None:
+        """Summarize the records that a check accepted; None if they have no tokens."""
+        if not (tokens := sorted(checked.usable_lengths)):
+            return None
+        parts = min(_LENGTH_PARTS, len(tokens))
+        middles = [tokens[(2 * part + 1) * len(tokens) // (2 * parts)] for part in range(parts)]
+        return cls(model_digest=spec.base_model.digest, tokens=middles, longest=tokens[-1])
+
+
 class Provenance(BaseModel):
     """The origin of the records with this digest: the data section that they were converted to."""
 
@@ -44,6 +73,8 @@ class Provenance(BaseModel):
     data: Data
     has_patient_column: bool
     check: DatasetCheck
+    max_left_out: float = DEFAULT_MAX_LEFT_OUT
+    lengths: Lengths | None = None
 
 
 class DatasetSize(NamedTuple):
@@ -102,8 +133,10 @@ def find_misfits(spec: TaskSpec, lines: Iterable[bytes], provenance: Provenance 
             records.append(reader.record(line))
         except InvalidRecordError as reason:
             reasons[str(reason)] += 1
-    if reasons.total() > len(records):
-        return [f"most records are unusable ({reasons.most_common(1)[0][0]})"]
+    losses = {**reasons, **_estimate_length_losses(spec, provenance, len(records))}
+    limit = provenance.max_left_out if provenance else DEFAULT_MAX_LEFT_OUT
+    if losses and (not records or leaves_out_too_much(losses, len(records) + reasons.total(), limit)):
+        return [f"too many records would be left out ({max(losses, key=losses.__getitem__)})"]
     return _find_contradictions(spec.data, records, provenance)
 
 
@@ -121,6 +154,19 @@ def measure_retained_share(old: Iterable[Record], new_lines: Iterable[bytes]) ->
     patients = {each.owner for each in old}
     lost = patients.difference(each.owner for each in map(parse_record, new_lines))
     return 1 - len(lost) / max(1, len(patients))
+
+
+def _estimate_length_losses(spec: TaskSpec, provenance: Provenance | None, records: int) -> dict[str, float]:
+    """Return how many records a task would lose by their lengths, as far as their registration tells."""
+    lengths, data = provenance and provenance.lengths, spec.data
+    if not lengths or lengths.model_digest != spec.base_model.digest or data.max_tokens is None:
+        return {}
+    cut = [1 - data.max_tokens / each for each in lengths.tokens if each > data.max_tokens]
+    by_setting = {"skip": ("longer than max_tokens", len(cut)), "cut": (TRUNCATED, sum(cut))}
+    if data.too_long not in by_setting:
+        return {}
+    cause, parts = by_setting[data.too_long]
+    return {cause: records * parts / len(lengths.tokens)}
 
 
 def _find_shortfall(size: DatasetSize, policy: Policy, spec: TaskSpec, use: GrantedUse) -> str | None:

@@ -36,6 +36,7 @@ from tier_local.common.report import Progress
 from tier_local.hospital.dataset_fit import (
     DatasetCheck,
     DatasetSize,
+    Lengths,
     Provenance,
     find_conflicts,
     find_misfits,
@@ -936,7 +937,8 @@ class Hospital:
         checked = check_data(
             kind, file, mapping.name_columns(named), lambda done: progress(f"checked {done} records"), mapping
         )
-        return self._register(spec, checked, register) if register else checked.summarize()
+        checked.require_mostly_kept(mapping.max_left_out)
+        return self._register(spec, checked, register, mapping) if register else checked.summarize()
 
     def withdraw(
         self,
@@ -1029,7 +1031,9 @@ class Hospital:
             ],
         )
 
-    def _register(self, spec: TaskSpec, checked: "CheckResult", choices: Registration) -> Mapping[str, Any]:
+    def _register(
+        self, spec: TaskSpec, checked: "CheckResult", choices: Registration, mapping: SiteMapping
+    ) -> Mapping[str, Any]:
         from tier_local.learning.data.identifier_columns import require_known_patients
         from tier_local.learning.tasks.check import split_lines, write_lines
 
@@ -1061,7 +1065,12 @@ class Hospital:
         )
         digest = hash_record_lines(files)
         provenance = Provenance(
-            records_digest=digest, data=spec.data, has_patient_column=bool(hashes), check=check
+            records_digest=digest,
+            data=spec.data,
+            has_patient_column=bool(hashes),
+            check=check,
+            max_left_out=mapping.max_left_out,
+            lengths=Lengths.from_check(spec, checked),
         )
         size = DatasetSize(*(len(files[name]) for name in RECORD_FILES))
         with dataset.registering(

@@ -16,6 +16,8 @@ from contracts.task import TaskSpec
 from tier_local.common.devices import describe_device, require_attention
 from tier_local.common.errors import InnerRoundError, ModelNotFoundError, PolicyRefusalError, redact_error
 from tier_local.common.report import PROGRESS_FILE
+from tier_local.learning.data.mapping import DEFAULT_MAX_LEFT_OUT
+from tier_local.learning.tasks.left_out import explain_left_out
 from tier_local.messages import JOB_KIND_LABELS
 from tier_local.site.cache import SiteCache
 from tier_local.site.gpu_queue import is_gpu_in_use
@@ -23,7 +25,8 @@ from tier_local.site.idle import evict_idle_models
 from tier_local.site.model import load_task_kind, select_workers
 from tier_local.site.permit import LocalWork, SitePolicy
 from tier_local.site.policy.resources import select_permitted_device, to_memory_refusal
-from tier_local.site.policy.schema import read_policy
+from tier_local.site.policy.schema import Policy, read_policy
+from tier_local.site.records import SiteDataset
 from tier_local.site.settings import SiteFile
 from tier_local.site.trial import TrialJob, run_trial
 from tier_local.site.weights import require_known_weights
@@ -45,6 +48,15 @@ def _check_device(site: SiteFile) -> Check:
             # CUDA cannot start on a full GPU. A trial waits for its turn, and then checks the device itself.
             return note("device", "not checked, because other work of this site is using the GPU")
         return failed("device", str(error.for_operator()))
+
+
+def _check_lengths(work: str, encoded: SiteDataset, policy: Policy) -> Check:
+    usable, losses = len(encoded.examples), {"longer than max_tokens": encoded.too_long}
+    problem = explain_left_out(losses, usable + encoded.too_long, DEFAULT_MAX_LEFT_OUT)
+    # The hospital's own limit on completions is counted with them.
+    if problem and policy.max_completion_tokens is None:
+        return failed(work, problem)
+    return ok(work, f"{usable} records fit the task, {encoded.too_long} are too long")
 
 
 def check_task(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
@@ -76,7 +88,7 @@ def _check_task(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
             yield failed(work, str(error))
         else:
             jobs[kind] = TrialJob(permit, encoded)
-            yield ok(work, f"{len(encoded.examples)} records fit the task, {encoded.too_long} are too long")
+            yield _check_lengths(work, encoded, permit.read_policy())
     if len(jobs) < len(JOB_KIND_LABELS):
         return
     examples = {kind: job.dataset.examples for kind, job in jobs.items()}

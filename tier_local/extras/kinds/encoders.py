@@ -5,6 +5,7 @@ Shapes: B examples, T tokens, H hidden size.
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Any, ClassVar, Literal, TypeVar
 
@@ -29,8 +30,8 @@ from tier_local.extras.kinds.pretrained import (
 )
 from tier_local.learning.data.cells import parse_list, parse_text
 from tier_local.learning.data.disclosure import list_shared
-from tier_local.learning.data.records import InvalidRecordError
-from tier_local.learning.kinds.base import ExportOptions
+from tier_local.learning.data.records import InvalidRecordError, Record
+from tier_local.learning.kinds.base import ExportOptions, Inspection
 from tier_local.learning.kinds.export_check import ExportMismatchError
 from tier_local.learning.kinds.features import TOKEN_BINS, fit_max_tokens
 from tier_local.learning.kinds.fields import FieldLayout
@@ -55,7 +56,7 @@ _CALL = """tokenizer = transformers.AutoTokenizer.from_pretrained(".")
 logits = model(**tokenizer("Your text", truncation={truncation}, return_tensors="pt")).logits
 probabilities = logits.softmax(dim=-1)"""
 _PROBE = "Is 38.5 °C a Fever? "
-_DEFAULT_TOKENS = 510
+_DEFAULT_TOKENS = 2046
 _RESERVED_POSITIONS = 2
 """RoBERTa and ESM number their positions from 2."""
 
@@ -127,6 +128,15 @@ class _TextEncoder(ModuleKind[_OptionsT]):
     def assign_bins(self, example: ArrayExample) -> Sequence[int]:
         """Return the bin of an example's length."""
         return [TOKEN_BINS.assign(example.length)]
+
+    def inspect(self, record: Record) -> Inspection:
+        """Add how much of a truncated text is cut off."""
+        found = super().inspect(record)
+        if self.options.too_long != "cut":
+            return found
+        text = self._read_text(record.fields or {}, self.data.inputs[0])
+        tokens = len(self._tokenizer(text, verbose=False).input_ids)
+        return replace(found, cut_share=max(0, 1 - self.options.max_tokens / max(1, tokens)))
 
     def _synthesize_tokens(self) -> list[int]:
         length = self.options.max_tokens

@@ -3,7 +3,7 @@
 import json
 import tomllib
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Annotated, Any, Self
 
@@ -16,6 +16,9 @@ from tier_local.common.files import read_user_text
 
 TomlSource = str | Path | Mapping[str, Any]
 """A TOML file, or its tables as dicts."""
+MAX_LEFT_OUT_KEY, DEFAULT_MAX_LEFT_OUT = "max_left_out", 0.2
+KEEPS_ANY_SHARE: TomlSource = {MAX_LEFT_OUT_KEY: 1}
+"""The mapping for data that is no hospital's cohort, such as public records."""
 
 
 class ColumnMapping(Notation):
@@ -50,16 +53,23 @@ _COLUMNS = TypeAdapter(dict[str, ColumnMapping])
 class SiteMapping:
     """The tables of a mapping file, by the task's column or by a role such as `patient`.
 
+    `max_left_out` is the share of the data that the site lets a task reject or truncate.
     Every method raises `InvalidInputError` if the mapping is malformed.
     """
 
     columns: Mapping[str, ColumnMapping] = field(default_factory=dict)
+    max_left_out: float = DEFAULT_MAX_LEFT_OUT
 
     @classmethod
     def load(cls, source: TomlSource | None) -> Self:
         """Read a file or its tables. None maps nothing."""
+        keys = dict(_read_toml(source, "the mapping"))
+        limit = keys.pop(MAX_LEFT_OUT_KEY, DEFAULT_MAX_LEFT_OUT)
+        if type(limit) not in (int, float) or not 0 <= limit <= 1:
+            raise InvalidInputError(f"the mapping: {MAX_LEFT_OUT_KEY} must be a share from 0 to 1")
         try:
-            return cls(_COLUMNS.validate_json(json.dumps(load_tables(source, "the mapping"), default=str)))
+            tables = json.dumps(load_tables(keys, "the mapping"), default=str)
+            return cls(_COLUMNS.validate_json(tables), limit)
         except ValidationError as error:
             raise InvalidInputError(f"the mapping: {describe_validation_error(error)}") from None
 
@@ -69,7 +79,7 @@ class SiteMapping:
         return cls.load(_parse_toml(text, "the mapping"))
 
     def to_tables(self) -> dict[str, Any]:
-        """Return the tables from which `load` builds this mapping."""
+        """Return the tables from which `load` builds this mapping's columns."""
         return {role: each.model_dump(mode="json", exclude_unset=True) for role, each in self.columns.items()}
 
     @property
@@ -84,7 +94,7 @@ class SiteMapping:
 
     def without(self, columns: Iterable[str]) -> Self:
         """Return a copy for a file that need not have these columns."""
-        return type(self)({**self.columns, **dict.fromkeys(columns, ColumnMapping(absent=True))})
+        return replace(self, columns={**self.columns, **dict.fromkeys(columns, ColumnMapping(absent=True))})
 
     def name_columns(self, named: Mapping[str, str] | None = None) -> dict[str, str]:
         """Return the mapping's column names by role, together with those from `--column`."""
@@ -102,12 +112,16 @@ NO_MAPPING = SiteMapping()
 
 def load_tables(source: TomlSource | None, what: str) -> dict[str, dict[str, Any]]:
     """Return one table for each column; `what` names them in an `InvalidInputError`."""
-    if isinstance(source, str | Path):
-        source = _parse_toml(read_user_text(Path(source), what), what)
-    for name, table in (source or {}).items():
+    for name, table in (tables := _read_toml(source, what)).items():
         if not isinstance(table, Mapping):
             raise InvalidInputError(f"{what}: {name!r} must be a table of keys")
-    return {name: dict(table) for name, table in (source or {}).items()}
+    return {name: dict(table) for name, table in tables.items()}
+
+
+def _read_toml(source: TomlSource | None, what: str) -> Mapping[str, Any]:
+    if isinstance(source, str | Path):
+        return _parse_toml(read_user_text(Path(source), what), what)
+    return source or {}
 
 
 def _parse_toml(text: str, what: str) -> dict[str, Any]:

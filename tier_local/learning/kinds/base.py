@@ -232,6 +232,7 @@ class Inspection:
         tokens: Its length before truncation, if the task has `max_tokens`.
         is_skipped: Whether it is too long, and can be neither truncated nor split.
         is_split: Whether it is too long, and the model sees it in windows.
+        cut_share: The share of its tokens that truncation removes.
         control_token: A control token of the base model that its text contains.
         differs_from_stock: Whether the stock tokenizer, with the exported chat template, gives other tokens.
         template_changes: How that template differs from the base model's.
@@ -241,6 +242,7 @@ class Inspection:
     tokens: int | None = None
     is_skipped: bool = False
     is_split: bool = False
+    cut_share: float = 0.0
     control_token: str | None = None
     differs_from_stock: bool = False
     template_changes: tuple[str, ...] = ()

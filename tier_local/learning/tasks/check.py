@@ -21,7 +21,7 @@ from collegium.common.cli.output import print_status
 from collegium.common.system.files import atomic_writer
 from contracts.task.data import Data, get_strata, predicts_risk
 from contracts.task.privacy import PrivacyUnit
-from tier_local.common.errors import InvalidInputError, explain_os_error
+from tier_local.common.errors import DataLeftOutError, InvalidInputError, explain_os_error
 from tier_local.common.files import make_output_folder
 from tier_local.learning.data.cells import parse_patient
 from tier_local.learning.data.dictionary_check import DictionaryCheck, refuse_contradictions
@@ -51,6 +51,7 @@ from tier_local.learning.data.split import (
 from tier_local.learning.data.tables import DataSource, PooledTable, open_tables
 from tier_local.learning.kinds.base import AnyKind, review_tokens
 from tier_local.learning.tasks.check_report import format_check_report
+from tier_local.learning.tasks.left_out import TRUNCATED, refuse_left_out
 from tier_local.learning.tasks.row_check import RejectedRow, check_rows, count_units
 
 _MAX_LOCATIONS = 5
@@ -86,8 +87,10 @@ class CheckResult:
         sites: Likewise, the site of each line.
         lengths: Tokens per record, including the completion, before truncation. Also covers records that were
             rejected as too long.
+        usable_lengths: Those of the usable records alone.
         rejected: The rejected records, by reason.
         excluded: Their number by site, which is "" without a site column.
+        losses: Likewise, the records that are lost by cause, with a fraction for each truncated one.
         truncated: Number of usable records that will be truncated.
         windowed: Number of usable records that will be split into windows.
         features: For each feature, the number of usable records in each of its bins.
@@ -99,8 +102,10 @@ class CheckResult:
     lines: list[bytes] = field(default_factory=list)
     strata: list[int] = field(default_factory=list)
     lengths: list[int] = field(default_factory=list)
+    usable_lengths: list[int] = field(default_factory=list)
     rejected: dict[str, Rejections] = field(default_factory=dict)
     excluded: dict[str, RejectedCounts] = field(default_factory=dict)
+    losses: dict[str, dict[str, float]] = field(default_factory=dict, compare=False)
     truncated: int = 0
     windowed: int = 0
     patients: list[str] = field(default_factory=list)
@@ -125,6 +130,15 @@ class CheckResult:
         return RejectedCounts(
             records=sum(each.records for each in counts), patients=sum(each.patients for each in counts)
         )
+
+    def require_mostly_kept(self, max_left_out: float) -> None:
+        """Raise `DataLeftOutError`, with the report, if the task loses a larger share of any site's data."""
+        records = Counter(self.sites or {"": len(self.lines)})
+        records.update({site: each.records for site, each in self.excluded.items()})
+        try:
+            refuse_left_out(self.losses, records, max_left_out)
+        except DataLeftOutError as error:
+            raise DataLeftOutError(f"{error}\n{self}") from None
 
     def select(self, indices: Iterable[int]) -> Self:
         """Return a copy with only some of the usable records. The counts still describe all rows."""
@@ -223,15 +237,20 @@ def check_data(
     for done, (file, row, checked) in enumerate(check_rows(kind, result.layouts, check), 1):
         if done % _PROGRESS_RECORDS == 0:
             progress(done)
+        site = file.sites.get(row.number, "") if isinstance(file, PooledTable) else ""
+        losses = result.losses.setdefault(site, defaultdict(float))
         if isinstance(checked, RejectedRow):
+            losses[checked.reason] += 1
             name = f"{file.path.name} " if len(result.layouts) > 1 else ""
             result.rejected.setdefault(checked.reason, Rejections()).add(f"{name}{file.unit} {row.number}")
             result.lengths += [checked.tokens] if checked.tokens else []
             unusable[file][row.number] = sha256(ascii(row.fields).encode()).hexdigest()
             continue
         inspections.append(found := checked.inspection)
+        losses[TRUNCATED] += found.cut_share
         if found.tokens and limit:
             result.lengths.append(found.tokens)
+            result.usable_lengths.append(found.tokens)
             result.truncated += found.tokens > limit and not found.is_split
             result.windowed += found.is_split
         result.lines.append(checked.line)
@@ -239,7 +258,7 @@ def check_data(
         if checked.patient is not None:
             result.patients.append(checked.patient)
         if isinstance(file, PooledTable):
-            result.sites.append(file.sites[row.number])
+            result.sites.append(site)
         for feature, index in found.bins.items():
             result.features.setdefault(feature, dict.fromkeys(bins[feature], 0))[bins[feature][index]] += 1
     contradictions, result.warnings = check.review()

@@ -50,7 +50,7 @@ from tier_local.learning.data.cells import match_label, parse_category
 from tier_local.learning.data.disclosure import require_small_delta
 from tier_local.learning.data.identifiers import count_identifiers
 from tier_local.learning.data.layout import SITE_COLUMNS, Header
-from tier_local.learning.data.mapping import TomlSource, load_tables
+from tier_local.learning.data.mapping import KEEPS_ANY_SHARE, TomlSource, load_tables
 from tier_local.learning.data.row_files import RowFile
 from tier_local.learning.data.tables import DataSource, PooledTable, open_tables
 from tier_local.learning.kinds.base import DraftRequest
@@ -458,7 +458,7 @@ def add_probes(task: Task, data: DataSource, warn: Callable[[str], None]) -> Tas
     # Public records need not name a patient or a site.
     header = Header((files := open_tables(data))[0])
     absent = {role: "" for role in ("patient", "site") if not header.find([task.columns.get(role, "")])}
-    checked = task.check(files, columns=absent)
+    checked = task.check(files, columns=absent, mapping=KEEPS_ANY_SHARE)
     probes = store_probes(checked, count_vote_examples(task.settings), task.model_cache)
     warn(f"every network will get {probes.records:,} of the public records in full, and score on them")
     if found := count_identifiers(checked.lines):

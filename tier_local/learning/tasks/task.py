@@ -196,6 +196,8 @@ class Task:
     ) -> CheckResult:
         """Convert data as a hospital would. Print the result to see which records are usable, and why not.
 
+        Like a hospital, it refuses data of which the task would reject or truncate more than a fifth.
+
         Args:
             data: Files, a DataFrame, a Dataset or a list of dicts.
             columns: Names by role that replace the remembered ones. An empty name forgets one.
@@ -206,6 +208,7 @@ class Task:
         checked = check_data(self.load_kind(), data, self.columns | own.name_columns(columns), progress, own)
         if columns and columns.get("site") and not checked.sites:
             raise InvalidInputError(f"the data has no site column {columns['site']!r}")
+        checked.require_mostly_kept(own.max_left_out)
         return checked
 
     def read_start(self, warn: Callable[[str], None] = logger.warning) -> SavedAdapter | None:

@@ -214,7 +214,7 @@ class ModelLoader(ABC, Generic[ExampleT]):
         return [example]
 
     def build_synthetic_example(self, stratum: int) -> ExampleT | None:
-        """Return an example from no record, as large as the task allows; None skips a site's self-test."""
+        """Return an example from no record, as large as the task expects; None skips a site's self-test."""
         return None
 
     @abstractmethod

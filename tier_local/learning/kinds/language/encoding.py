@@ -230,13 +230,14 @@ class Encoder(RecordEncoder[Example]):
         return example, int(full.loss_mask.sum())
 
     def build_synthetic_example(self, stratum: int) -> Example:
-        """Return an example of the greatest length: any image, and then one repeated token."""
-        length = max(1, self.data.max_tokens - max(map(len, self.label_token_ids), default=0))
+        """Return an example of the usual greatest length: any image, and then one repeated token."""
+        length = max(1, self.data.planned_tokens - max(map(len, self.label_token_ids), default=0))
         input_ids, start = np.full(length, self._tokenize(_PROBE)[0][-1], dtype=np.int32), 1
         if self.images:
             start = len(tokens := self._tokenize(self.images.expansion)[0])
             if start >= length:
-                raise InvalidInputError(f"data/max_tokens: an image alone takes {start} tokens; raise it")
+                key = "max_tokens" if self.data.planned_tokens == self.data.max_tokens else "expected_tokens"
+                raise InvalidInputError(f"data/{key}: an image alone takes {start} tokens; raise it")
             input_ids[:start] = tokens
         loss_mask = (np.arange(length) >= start) & (not self.label_token_ids)
         return Example(input_ids, loss_mask, stratum, image=self.synthetic_image)
@@ -292,8 +293,10 @@ class Encoder(RecordEncoder[Example]):
         has_system = self.data.system or record.messages[0].role == "system"
         if has_system and self.chat_template and not self._has_system_role:
             changes += ("it puts the system message into the first prompt",)
+        tokens, is_cut = self.count_tokens(full), self.data.too_long == "cut"
         return Inspection(
-            tokens=self.count_tokens(full),
+            tokens=tokens,
+            cut_share=max(0, 1 - self.data.max_tokens / tokens) if is_cut else 0,
             is_skipped=is_skipped,
             is_split=not is_skipped and self.needs_windows(full),
             control_token=next((each[0] for each in found if each), None),

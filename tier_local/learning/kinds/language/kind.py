@@ -69,6 +69,9 @@ from tier_local.learning.models.tokenizer import get_control_tokens, load_tokeni
 from tier_local.learning.training.adapters import create_initial_adapter
 from tier_local.learning.training.task_model import LOSS, TRIVIAL, ProgressCallback, Scores, ShardedModel
 
+_REFERENCE_FACTOR = 4
+"""A scored completion may be this many times as long as its reference, or fill `planned_tokens`."""
+
 
 class CausalLm(TaskKind[Example]):
     """A causal language model. It has its own backward pass, because a batch's logits do not fit in memory.
@@ -164,7 +167,7 @@ class CausalLm(TaskKind[Example]):
             )
 
     def estimate_cost(self, spec: TaskSpec) -> Mapping[str, float]:
-        """Estimate the worst case from the model's configuration."""
+        """Estimate a step on long records from the model's configuration."""
         step = estimate_step_cost(spec, self.model_folder)._asdict()
         weight_bytes = estimate_weight_bytes(self.model_folder, spec.base_model.precision)
         return {"weight_bytes": weight_bytes} | {f"step_{name}": value for name, value in step.items()}
@@ -178,7 +181,7 @@ class CausalLm(TaskKind[Example]):
         return self.encoder.split(example)
 
     def build_synthetic_example(self, stratum: int) -> Example:
-        """Return an example of `max_tokens` tokens."""
+        """Return an example of `planned_tokens` tokens."""
         return self.encoder.build_synthetic_example(stratum)
 
     def load_model(self, spec: TaskSpec, compute: ComputeOptions) -> CausalLmModel:
@@ -255,7 +258,8 @@ class CausalLm(TaskKind[Example]):
         }
         conversations = [test.records[index].messages for index in prompts]
         references = [messages[-1].content.strip() for messages in conversations]
-        completions = self._complete(model, adapter, list(prompts.values()), progress)
+        limits = [self._limit_scored(test.examples[index], prompt) for index, prompt in prompts.items()]
+        completions = self._complete(model, adapter, list(prompts.values()), progress, limits)
         return Inference(
             losses,
             indices=np.array(list(prompts), dtype=np.int64),
@@ -305,7 +309,10 @@ class CausalLm(TaskKind[Example]):
         turns = [each.split_last_turn() for each in examples]
         scored = [index for index, each in enumerate(examples) if self._is_scored(each, turns[index][0])]
         for batch in filter(None, [[each] for each in scored] if separately else [scored]):
-            completions = self._complete(model, adapter, [turns[index][0] for index in batch], progress)
+            limits = [self._limit_scored(examples[index], turns[index][0]) for index in batch]
+            completions = self._complete(
+                model, adapter, [turns[index][0] for index in batch], progress, limits
+            )
             for index, completion in zip(batch, completions, strict=True):
                 reference = self.encoder.decode_completion(turns[index][1].tolist())
                 scores[index] |= self._score_completion(completion, reference)
@@ -400,8 +407,15 @@ class CausalLm(TaskKind[Example]):
             scores = compute_text_metrics([completion], [reference], are_label_sets=self.data.multi_label)
         return scores | {"truncated": float(getattr(completion, "is_truncated", False))}
 
+    def _limit_scored(self, example: Example, prompt: Example) -> int:
+        """Return the limit on a scored completion. A model that never stops would fill `max_tokens`."""
+        expected = max(
+            self.data.planned_tokens - prompt.length, _REFERENCE_FACTOR * (example.length - prompt.length)
+        )
+        return min(self._count_free_tokens(prompt), max(1, expected))
+
     def _count_free_tokens(self, prompt: Example) -> int:
-        """Return the one limit on a completion: what its prompt leaves of `max_tokens`."""
+        """Return the limit on a completion: what its prompt leaves of `max_tokens`."""
         if prompt.length >= self.data.max_tokens:
             raise InvalidInputError(f"the conversation exceeds max_tokens ({self.data.max_tokens})")
         return max(map(len, self.encoder.label_token_ids), default=self.data.max_tokens - prompt.length)

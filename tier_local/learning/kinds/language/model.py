@@ -131,6 +131,9 @@ class CausalLmModel(TaskModel[Example]):
         indices = range(len(examples)) if is_cached else needed
         rows = {index: self._objective.training_row(examples[index]) for index in indices}
         whole = list(filterfalse(self._encoder.needs_windows, rows.values()))
+        if is_isolated:
+            # The cache may not hold unexpectedly long rows, and each miss would compute a whole group.
+            whole = [each for each in whole if each.length <= self._encoder.data.planned_tokens]
         group = group_examples_of_equal_length if is_isolated else group_examples
         self._training_groups = group(whole) if is_cached else None
         return [rows[index] for index in needed]
@@ -289,7 +292,7 @@ class CausalLmModel(TaskModel[Example]):
         ):
             return False
         if self._spec.isolates_patients:
-            tokens = len(examples) * require_language_data(self._spec.data).max_tokens
+            tokens = len(examples) * self._encoder.data.planned_tokens
         else:
             tokens = sum(map(self._encoder.count_tokens, examples))
         return self._activations.can_hold(tokens)

@@ -96,7 +96,7 @@ def fit_to_gpu(spec: TaskSpec, folder: Path, compute: ComputeOptions, *, can_che
 
 
 class StepCost(NamedTuple):
-    """The cost of a training step whose examples all have `max_tokens`, without the base model's weights.
+    """The cost of a training step whose examples all have `planned_tokens`, without the base model's weights.
 
     Attributes:
         memory_bytes: The peak of its tensors on a GPU, with passes of the default token budget and the
@@ -116,11 +116,11 @@ def estimate_step_cost(spec: TaskSpec, folder: Path) -> StepCost:
     """Estimate the cost of one training step from the configuration of the base model in `folder`."""
     memory, training, data = _StepMemory(spec, folder), spec.training, require_language_data(spec.data)
     rows = min(training.micro_batch_size or training.batch_size, training.batch_size)
-    length = data.max_tokens + getattr(spec.adapter, "num_virtual_tokens", 0)
+    length = data.planned_tokens + getattr(spec.adapter, "num_virtual_tokens", 0)
     tokens = max(length, min(rows * length, DEFAULT_MICRO_BATCH_TOKENS))
     peak_bytes = memory.estimate_peak(tokens, checkpoints=training.gradient_checkpointing)
     # Per parameter and token: 2 FLOPs in the forward pass and 4 in the backward pass.
-    operations = 6 * memory.active_parameters * training.batch_size * data.max_tokens
+    operations = 6 * memory.active_parameters * training.batch_size * data.planned_tokens
     return StepCost(
         peak_bytes,
         min(peak_bytes, memory.estimate_peak(length, checkpoints=allows_checkpointing(spec))),

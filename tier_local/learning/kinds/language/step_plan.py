@@ -34,7 +34,7 @@ MIN_COMPILED_OPERATIONS = 2e16
 _TRIAL_TOKENS = 4096
 """The compiler tunes its kernels for the first size that it sees."""
 _TYPICAL_LENGTH_DIVISOR = 4
-"""A draft sets `max_tokens` by the longest records, which are several times as long as most."""
+"""A draft sets `expected_tokens` by the longest records, which are several times as long as most."""
 _MAX_SLOT_TOKENS = 128
 _MIN_SHARED_ROWS = 3
 """Fewer patients would not repay a pass's padding."""
@@ -76,7 +76,8 @@ class StepPlan:
         limits: PassLimits,
     ) -> None:
         self._adapter, self._spec, self._threads, self._limits = adapter, spec, compute.threads, limits
-        self._max_length = align(require_language_data(spec.data).max_tokens)
+        data = require_language_data(spec.data)
+        self._max_length, self._planned_length = align(data.max_tokens), align(data.planned_tokens)
         self._outcomes: dict[str, str | None] = {}
         """For each path that was tried, why it is not used."""
         self.model, self._direct = stock, None
@@ -170,8 +171,8 @@ class StepPlan:
 
     @property
     def _planned_operations(self) -> int:
-        """A round's FLOPs per parameter, if all records were as long as the task allows."""
-        return 4 * self._spec.training.steps * self._spec.training.batch_size * self._max_length
+        """A round's FLOPs per parameter, if all records were as long as the task expects."""
+        return 4 * self._spec.training.steps * self._spec.training.batch_size * self._planned_length
 
     @property
     def _gradient_dtype(self) -> torch.dtype:
@@ -188,7 +189,7 @@ class StepPlan:
 
     def _list_shapes(self) -> Iterator[tuple[PassShape, bool]]:
         """Yield the shapes of a fixed pass to try, largest first, each with whether it checkpoints."""
-        limits, length = self._limits, self._max_length
+        limits, length = self._limits, self._planned_length
         values = sum(each.numel() for each in self._adapter.list_trainable())
         affordable_rows = limits.patient_gradient_bytes // (values * self._gradient_dtype.itemsize) - 1
         max_rows = min(affordable_rows, self._spec.training.micro_batch_size or affordable_rows)
@@ -200,7 +201,7 @@ class StepPlan:
         smallest = max(length, 4 * CHUNK_TOKENS)
         sizes = (max(smallest, tokens >> halvings) for halvings in range(4))
         for size in dict.fromkeys(each + -each % unit for each in sizes):
-            shape = PassShape(size, min(max_rows, size // slot_tokens), length)
+            shape = PassShape(size, min(max_rows, size // slot_tokens), min(size, self._max_length))
             if shape.max_rows >= _MIN_SHARED_ROWS:
                 yield shape, limits.budget.needs_checkpointing(size)
 
@@ -219,7 +220,7 @@ class StepPlan:
 
     def _verify_compiled(self, run: Callable[[list[Example], PassOptions], trials.Results]) -> None:
         tokens = min(_TRIAL_TOKENS, self._limits.budget.max_tokens or _TRIAL_TOKENS)
-        length = max(2, min(self._max_length, tokens // 2) - CHUNK_TOKENS)
+        length = max(2, min(self._planned_length, tokens // 2) - CHUNK_TOKENS)
         examples = trials.build_examples([length - 1] * min(tokens // length, 16), self.model.vocab_size)
         checkpoints = self._limits.budget.needs_checkpointing(tokens) and run == self._train
         with trials.use_random_lora(self._adapter):

@@ -10,13 +10,10 @@ from collections import Counter
 from collections.abc import Callable, Hashable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any
 
-import numpy as np
-from pydantic import PositiveInt
 from transformers import PreTrainedTokenizerFast
 
-from contracts.spec_model import SpecModel
 from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData, get_json_schema
 from contracts.task.defaults import DraftSettings, get_setting, merge_settings
 from contracts.task.images import MAX_IMAGE_SIZE, ImageSettings
@@ -44,11 +41,17 @@ from tier_local.learning.data.records import (
 )
 from tier_local.learning.data.row_files import RowFile
 from tier_local.learning.data.trainer_columns import infer_column_types
-from tier_local.learning.kinds.base import DraftRequest, Inspection, review_tokens
-from tier_local.learning.kinds.features import fit_max_tokens, round_shares
+from tier_local.learning.kinds.base import DraftRequest, review_tokens
+from tier_local.learning.kinds.features import round_shares
 from tier_local.learning.kinds.fields import convert_to_json
 from tier_local.learning.kinds.language.chat_templates import split_reasoning
-from tier_local.learning.kinds.language.encoding import Encoder, Example
+from tier_local.learning.kinds.language.draft_lengths import (
+    MIN_COVERAGE,
+    LengthOptions,
+    TokenizedSample,
+    fit_length,
+)
+from tier_local.learning.kinds.language.encoding import Encoder
 from tier_local.learning.kinds.language.extraction import (
     ANY_JSON,
     Extraction,
@@ -58,7 +61,6 @@ from tier_local.learning.kinds.language.extraction import (
 )
 from tier_local.learning.kinds.language.layouts import Conversation, ConversationLayout
 from tier_local.learning.kinds.language.untrained_tokens import find_untrained_tokens
-from tier_local.learning.kinds.language.windows import plan_windows
 from tier_local.learning.kinds.module import parse_options
 from tier_local.learning.models.auto_class import is_quantized, load_config, resolve_auto_class
 from tier_local.learning.models.model_size import (
@@ -83,11 +85,6 @@ _FENCED_JSON = re.compile(r"```(json)?\s*[{\[]")
 _SAMPLE_RECORDS, _SAMPLE_IMAGES = 2000, 200
 _IMAGE_SIZE = 448
 """For a vision tower that takes any size. Qwen-VL makes about 256 tokens of it."""
-_MAX_COMPLETION_TOKENS = 1024
-"""Completion tokens that a draft leaves room for. Memory grows with length; the rest gets more windows."""
-_MIN_COVERAGE = 0.9
-_LONG_TAIL_FACTOR = 4
-"""Further room for a classifier if many texts are longer, but too few for a draft to show their length."""
 _FROZEN_A_RATE, _FROZEN_A_TEXT_RATE = 0.005, 0.0005
 """Noise in B reaches the logits of the whole vocabulary, of which a classifier reads only a few."""
 _TEMPLATE_TOKENS, _TEMPLATE_RECORDS = 1024, 400
@@ -96,13 +93,6 @@ _UNLIMITED_TOKENS = MAX_RECORD_BYTES
 """A `max_tokens` that no record exceeds."""
 _PROBE = Record((Message(role="user", content="Why?"), Message(role="assistant", content="So.")), 0)
 _ANY_CHAT = ChatData(kind="chat", max_tokens=_UNLIMITED_TOKENS)
-
-
-class _Options(SpecModel):
-    """The keys of `data` that the user can choose with `--option`."""
-
-    max_tokens: PositiveInt | None = None
-    too_long: Literal["skip", "cut", "split"] | None = None
 
 
 @dataclass
@@ -161,7 +151,7 @@ class _DatasetStats:
     @property
     def is_extraction(self) -> bool:
         """Whether the task gets a schema."""
-        return self.structured_share >= _MIN_COVERAGE
+        return self.structured_share >= MIN_COVERAGE
 
     def labels(self) -> tuple[str, ...] | None:
         """Return the sorted labels if the dataset looks like a classification task, otherwise None."""
@@ -177,31 +167,6 @@ class _DatasetStats:
     def system(self) -> str:
         """The system message of the first record."""
         return next(iter(self.systems.count_patients()))
-
-
-@dataclass(frozen=True)
-class _Sample:
-    """Tokenized records from all over a dataset.
-
-    Attributes:
-        encoder: Has the task's `data` section, without a token limit.
-        examples: The records, at their full length.
-        lengths: For each patient, the tokens of the longest record and of its prompt.
-        added_tokens: The tokenizer's added tokens that enough patients' records contain.
-        inspections: The facts about each example.
-        rejected: The number of records that were found unusable, by reason.
-    """
-
-    encoder: Encoder
-    examples: list[Example]
-    lengths: list[tuple[int, int]]
-    added_tokens: set[int]
-    inspections: list[Inspection]
-    rejected: Counter[str]
-
-    def mostly_fits(self, max_tokens: int) -> bool:
-        """Return whether nearly all patients have no longer record."""
-        return bool(np.mean([tokens <= max_tokens for tokens, _ in self.lengths]) >= _MIN_COVERAGE)
 
 
 def suggest_settings(request: DraftRequest) -> DraftSettings:
@@ -260,7 +225,7 @@ def require_data(request: DraftRequest) -> None:
     if "image" in stats.roles or not layouts:
         options = {key: value for key, value in options.items() if key not in ImageSettings.model_fields}
     with errors.collect():
-        parse_options(_Options, options)
+        parse_options(LengthOptions, options)
     errors.raise_if_any()
 
 
@@ -370,7 +335,7 @@ def _fit_records(request: DraftRequest, model: Path) -> DraftSettings:
     data = sample.encoder.data
     section = {"kind": data.kind, **data.model_dump(exclude_defaults=True)}
     # The user's options become keys of their own.
-    section |= _fit_length(request, parse_options(_Options, options), sample, get_context_length(model))
+    section |= fit_length(request, parse_options(LengthOptions, options), sample, get_context_length(model))
     section["options"] = None
     if isinstance(data, ChoicesData):
         section["prompt"] = data.prompt
@@ -415,10 +380,10 @@ def _review_json(stats: _DatasetStats, data: LanguageData) -> Iterator[str]:
             "remove the backticks"
         )
     if (schema := get_json_schema(data)) is None:
-        if stats.structured_share > 1 - _MIN_COVERAGE:
+        if stats.structured_share > 1 - MIN_COVERAGE:
             yield (
                 f"{stats.structured_share:.0%} of the completions are JSON objects or lists, but a schema "
-                f"needs {_MIN_COVERAGE:.0%}, so all are scored as text; correct the others, or set "
+                f"needs {MIN_COVERAGE:.0%}, so all are scored as text; correct the others, or set "
                 "data.json_schema"
             )
     elif stats.nulls and Extraction(schema).allows_null:
@@ -431,55 +396,6 @@ def _review_json(stats: _DatasetStats, data: LanguageData) -> Iterator[str]:
             f"{count} key(s) are learnt as null in many completions, but fewer than {MIN_PATIENTS} patients "
             "have a value for them; if the export of a table added them, they may name a patient: remove them"
         )
-
-
-def _fit_length(
-    request: DraftRequest, options: _Options, sample: _Sample, context_length: int | None
-) -> dict[str, object]:
-    """Choose `max_tokens` and `too_long`, and report longer records. Only the user chooses to cut them."""
-    is_classifier, too_long = bool(sample.encoder.data.labels), options.too_long
-    if is_classifier and too_long == "split":
-        raise InvalidInputError("a classifier has no windows; set too_long to cut or skip")
-    wanted = options.max_tokens or request.max_tokens or _suggest_max_tokens(sample)
-    max_tokens = min(wanted, context_length or wanted)
-    are_many = not sample.mostly_fits(max_tokens)
-    if are_many and not is_classifier:
-        too_long = too_long or "split"
-    elif are_many and request.max_tokens:
-        # FLockit's `cutoff_len` asks for it.
-        too_long = too_long or "cut"
-
-    long = [each for each in sample.examples if sample.encoder.count_tokens(each) > max_tokens]
-    found = f"{len(long)} of {len(sample.examples)} sampled records do not fit into {max_tokens} tokens"
-    remedy = (
-        "use a model with a longer context"
-        if max_tokens == context_length
-        else "pass a higher --option max_tokens=N"
-    )
-    if too_long is None and are_many:
-        raise InvalidInputError(
-            f"{found}. To read them whole, {remedy}. Or pass --option too_long=cut to truncate them, or "
-            "--option too_long=skip to leave them out"
-        )
-    if not is_classifier and too_long in (None, "split"):
-        skipped = sum(not plan_windows(each.loss_mask, max_tokens) for each in long)
-        effect = f"{len(long) - skipped} are split into windows and {skipped} skipped"
-        if skipped:
-            effect += f", because their prompts leave no room. To keep them, shorten the prompts or {remedy}"
-        if skipped or are_many:
-            request.warn(f"{found}; {effect}")
-    elif long:
-        effect = "truncated" if too_long == "cut" else "skipped"
-        request.warn(f"{found}; they are {effect} (data.too_long). To read them whole, {remedy}")
-    return {"max_tokens": max_tokens, "too_long": too_long}
-
-
-def _suggest_max_tokens(sample: _Sample) -> int:
-    rounded = fit_max_tokens(
-        [min(tokens, prompt + _MAX_COMPLETION_TOKENS) for tokens, prompt in sample.lengths]
-    )
-    has_long_tail = sample.encoder.data.labels and not sample.mostly_fits(rounded)
-    return _LONG_TAIL_FACTOR * rounded if has_long_tail else rounded
 
 
 def _propose_images(
@@ -510,7 +426,7 @@ def _decode_images(stats: _DatasetStats) -> Iterator[tuple[Any, int]]:
 
 def _sample_records(
     stats: _DatasetStats, encoder: Encoder, layouts: Mapping[RowFile, ConversationLayout]
-) -> _Sample:
+) -> TokenizedSample:
     """Tokenize a sample of the records."""
     reader = RecordReader(data := encoder.data)
     longest, rejected, used = dict[Hashable, tuple[int, int]](), Counter[str](), Tally[int]()
@@ -535,7 +451,9 @@ def _sample_records(
         for token in added.intersection(example.input_ids.tolist()):
             used.add(token, patient)
     require_enough_patients(len(longest), rejected)
-    return _Sample(encoder, examples, list(longest.values()), used.find_shared(), inspections, rejected)
+    return TokenizedSample(
+        encoder, examples, list(longest.values()), used.find_shared(), inspections, rejected
+    )
 
 
 def _conversations(
@@ -558,7 +476,7 @@ def _select_names(shared: set[str], names: Counter[str], records: int) -> tuple[
     """Return the sorted names that a draft may copy, if they cover nearly all records."""
     common = sorted(name for name in shared.intersection(names) if 0 < len(name) <= _MAX_NAME_CHARACTERS)
     covered = sum(names[name] for name in common)
-    return tuple(common) if 2 <= len(common) <= _MAX_NAMES and covered >= _MIN_COVERAGE * records else None
+    return tuple(common) if 2 <= len(common) <= _MAX_NAMES and covered >= MIN_COVERAGE * records else None
 
 
 def _build_data_spec(stats: _DatasetStats, system: str | None, image: ImageSettings | None) -> LanguageData:

@@ -128,7 +128,7 @@ def test_an_outcome_that_is_blank_for_no_needs_a_mapping(
     with pytest.raises(DictionaryError, match=name):
         task.check(own)
     assert task.check(own, mapping={name: {"values": {"": no}}}).lines == task.check(rows).lines
-    assert len(task.check(own, mapping={name: {"confirmed": True}}).lines) < len(rows)
+    assert len(task.check(own, mapping={"max_left_out": 1, name: {"confirmed": True}}).lines) < len(rows)
     assert task.check(rows[:100] + own[100:]).lines
 
 

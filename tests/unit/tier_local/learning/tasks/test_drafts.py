@@ -75,7 +75,7 @@ def test_few_short_completions_become_labels_and_rare_ones_are_omitted(tmp_path:
     assert (spec.data.labels, spec.data.system) == (('no "\x7f', "yes"), SYSTEM)
     # Even the longest prompt fits.
     assert spec.data.max_tokens % 64 == 0
-    assert 128 <= spec.data.max_tokens <= 256
+    assert 128 <= spec.data.expected_tokens <= 256
     assert spec.compression.method == "quantized_delta"
 
 

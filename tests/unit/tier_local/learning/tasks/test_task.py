@@ -75,7 +75,7 @@ def test_a_language_task_is_short_and_remembers_its_columns(tmp_path: Path) -> N
     collegium.draft(rows, model=model, model_cache=cache, **columns).save(file := tmp_path / "task.toml")
     task = Task.load(file, cache)
     assert task.columns == columns | {"site": "hospital"}
-    assert len(re.findall(r"^\w+ = ", file.read_text(), re.MULTILINE)) - len(task.columns) <= 17
+    assert len(re.findall(r"^\w+ = ", file.read_text(), re.MULTILINE)) - len(task.columns) <= 18
     checked = task.check(rows)
     assert len({record.patient for record in checked.records}) == 20
     split = write_split(checked, tmp_path)
