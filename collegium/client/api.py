@@ -111,16 +111,17 @@ class Client(Session):
         """
         return self._post(GovernanceActionResponse, f"/v1/tasks/{task}/pause", if_match=if_match)
 
-    def unpause_task(self, task: int, *, if_match: str | None = None) -> GovernanceActionResponse:
+    def unpause_task(self, task: int, *, if_match: str | None = None) -> GovernanceActionResponse | None:
         """Draft the governance action that resumes a paused task once the council has signed it.
+
+        If only its `quality_alert` has paused the task, it goes on at once, and the result is None.
 
         Args:
             task: The task's number.
             if_match: An ETag; the request fails if the task has changed since.
         """
-        return parse_response(
-            GovernanceActionResponse, self.delete(f"/v1/tasks/{task}/pause", if_match=if_match)
-        )
+        action = self.delete(f"/v1/tasks/{task}/pause", if_match=if_match)
+        return None if action is None else parse_response(GovernanceActionResponse, action)
 
     def cancel_task(self, task: int, *, if_match: str | None = None) -> GovernanceActionResponse:
         """Draft the governance action that cancels a task. It takes effect once the council has signed it.

@@ -29,6 +29,8 @@ Party = Literal["hospital", "network", "hub", "chain", "council"]
 WorkingPhase = Literal["training", "opening", "committing", "revealing", "attesting"]
 PauseCause = Literal["paused", "too_many_aborts", "not_drawn"]
 """Why a task is paused: by the council, or by the contract after aborted rounds or a missed draw."""
+QualityCause = Literal["work_refused", "model_harmed", "model_trivial"]
+"""Why the hub holds a private task; see `contracts.quality`."""
 WaitCause = Literal[
     "decision",
     "approval_expired",
@@ -40,6 +42,7 @@ WaitCause = Literal[
     "policy_refused",
     "failed",
     PauseCause,
+    QualityCause,
     "server_unreachable",
     "too_few_hospitals",
     "too_few_networks",
@@ -97,6 +100,12 @@ LocalCause = Literal[
 EXPECTED_CAUSES: tuple[WaitCause, ...] = ("working", "scheduled")
 """The causes that nobody has to resolve, however long they last."""
 
+QUALITY_CAUSES: dict[QualityCause, str] = {
+    "work_refused": "the networks refuse each other's work",
+    "model_harmed": "the model is harmed",
+    "model_trivial": "the model is not usefully better than the trivial answer",
+}
+
 _CAUSES: dict[WaitCause | AbsenceCause | LocalCause, str] = {
     "decision": "has not decided yet",
     "approval_expired": "must renew its approval",
@@ -110,6 +119,7 @@ _CAUSES: dict[WaitCause | AbsenceCause | LocalCause, str] = {
     "paused": "has paused the work",
     "too_many_aborts": "must unpause the task, which paused itself after several aborted rounds in a row",
     "not_drawn": "must unpause the task, which paused itself because a round was not drawn in time",
+    **{cause: f"has paused the task, because {text}" for cause, text in QUALITY_CAUSES.items()},
     "server_unreachable": "cannot reach its own server",
     "too_few_hospitals": "has too few hospitals that are ready",
     "too_few_networks": "has too few networks that take part",
@@ -184,8 +194,8 @@ class DetailedWait(Wait):
 
     `node` is the network that it concerns. `subject` is a governance action's digest, an enrolling network's
     name, or what needs maintenance. `number` is the id of an enrolment or a withdrawal, the missing seats or
-    signatures, or the audit log's row. `detail` is an action's kind, or an English message. `since_unix_s` is
-    0 if the start is unknown, and `until_unix_s` is the deadline.
+    signatures, the audit log's row, or the round after which the hub paused a task. `detail` is an action's
+    kind, or an English message. `since_unix_s` is 0 if the start is unknown, and `until_unix_s` the deadline.
     """
 
     cause: WaitCause | AbsenceCause | LocalCause  # type: ignore[assignment]

@@ -2,7 +2,7 @@
 
 from collections.abc import Collection
 from operator import not_
-from statistics import median_low, mode
+from statistics import median_high, median_low, mode
 from typing import Annotated, Literal
 
 from pydantic import (
@@ -21,6 +21,8 @@ from contracts.digests import Digest
 from contracts.protocol.phase import Phase
 
 StandingName = Literal["unscored", "refused", "accepted", "broken", "undecided"]
+ERROR_METRICS = ("brier", "loss_nats", "mae", "mard", "mse", "rmse")
+"""The metrics of which a lower value is better."""
 _PHASES = {phase.label: phase for phase in Phase}
 
 PhaseByLabel = Annotated[
@@ -107,6 +109,10 @@ class GrantResponse(ResponseModel):
     secret: str = Field(repr=False)
 
 
+def _compute_worse_median(name: str, values: Collection[float]) -> float:
+    return median_high(values) if name in ERROR_METRICS else median_low(values)
+
+
 class MetricValue(BaseModel):
     """A metric's value with its 95% interval."""
 
@@ -117,10 +123,10 @@ class MetricValue(BaseModel):
     high: FiniteFloat
 
     @staticmethod
-    def compute_median(values: Collection["MetricValue"]) -> "MetricValue":
-        """Return the lower medians of the values and of the intervals' ends."""
-        rows = [(each.value, each.low, each.high) for each in values]
-        value, low, high = map(median_low, zip(*rows, strict=True))
+    def compute_median(name: str, values: Collection["MetricValue"]) -> "MetricValue":
+        """Return the medians of a metric's values and of the intervals' ends, which enclose the value."""
+        rows = [(each.value, min(each.low, each.value), max(each.high, each.value)) for each in values]
+        value, low, high = (_compute_worse_median(name, each) for each in zip(*rows, strict=True))
         return MetricValue(value=value, low=low, high=high)
 
 
@@ -147,15 +153,27 @@ class VoterMetric(MetricValue):
 
     @classmethod
     def from_reports(cls, reports: Collection["VoterMetric"]) -> "VoterMetric":
-        """Return the lower medians of the values and of the intervals' ends, for the most reported metric."""
+        """Return the medians of the most reported metric. Of two middle values, the worse one counts.
+
+        `trivial` has the same rank as the value, so if every voter's result beats its own, the median does.
+        """
         name, source = mode((each.name, each.source) for each in reports)
         same = [each for each in reports if (each.name, each.source) == (name, source)]
         starts = [each.initial for each in same if each.initial]
-        initial = cls.compute_median(starts) if 2 * len(starts) > len(same) else None
-        return cls(name=name, source=source, initial=initial, **dict(cls.compute_median(same)))
+        trivials = [each.trivial for each in same if each.trivial is not None]
+        return cls(
+            name=name,
+            source=source,
+            initial=cls.compute_median(name, starts) if 2 * len(starts) > len(same) else None,
+            trivial=_compute_worse_median(name, trivials) if 2 * len(trivials) >= len(same) else None,
+            has_noise=median_high(each.has_noise for each in same),
+            **dict(cls.compute_median(name, same)),
+        )
 
     def __str__(self) -> str:
-        return f"{self.name} {self.value:.3f} [{self.low:.3f}, {self.high:.3f}]"
+        text = f"{self.name} {self.value:.3f} [{self.low:.3f}, {self.high:.3f}]"
+        text += " with noise" if self.has_noise else ""
+        return text if self.trivial is None else f"{text} (trivial {self.trivial:.3f})"
 
 
 class RoundResponse(ResponseModel):
@@ -163,7 +181,7 @@ class RoundResponse(ResponseModel):
 
     `sealed` lists all nodes that submitted a sealed proposal, and `proposals` the opened ones. `gas` is the
     hub's gas use by transaction kind, and `seconds` the duration of each phase. A final round has its model's
-    `voter_metric`, the median of the voters' reports, if the task has probe records or is a classifier.
+    `voter_metric`, the median of the voters' reports, if they measure one.
     """
 
     final: bool

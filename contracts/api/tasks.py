@@ -2,6 +2,7 @@
 
 from typing import Literal
 
+from contracts.api.alerts import QualityAlert
 from contracts.api.base import AddressText, Amount, ResponseModel
 from contracts.digests import Digest
 from contracts.protocol.terms import Terms
@@ -42,6 +43,10 @@ class TaskResponse(ResponseModel):
     `forged_round` is the first round whose model on chain is not the aggregate that the hub computed. Until
     the council voids it, the hub runs no round of the task, and `parent_digest` must not be used.
 
+    `quality_alert` says why a private task should not go on. The hub then requests no round, and `status` is
+    `paused` although the task is active on chain. Unless it plays another round, a task ends at
+    `expiry_unix_s`.
+
     `is_stopped_early` is true if the task has finished because its rounds no longer improved the model.
     Its pool is shared by `paid_rounds` rounds. `withheld` has the council's reason for each group whose
     points it withholds; they count as 0.
@@ -56,6 +61,8 @@ class TaskResponse(ResponseModel):
     requested_nodes: tuple[AddressText, ...] = ()
     status: ChainStatus
     forged_round: int | None = None
+    quality_alert: QualityAlert | None = None
+    expiry_unix_s: int | None = None
     is_stopped_early: bool = False
     spec_digest: Digest
     terms: Terms

@@ -101,6 +101,9 @@ def simulate(
             metavar="NETWORK", help="Poison its updates and votes. Repeatable.", rich_help_panel=_RULES
         ),
     ] = None,
+    pause: Annotated[
+        bool, typer.Option(help="Stop a private task where a hub would pause it.", rich_help_panel=_RULES)
+    ] = True,
     model_cache: CacheOption = DEFAULT_CACHE,
     threads: Annotated[
         int | None,
@@ -132,6 +135,7 @@ def simulate(
         terms=parse_term_assignments(term or ()),
         policy=dict(map(_parse_policy_change, policy or ())),
         malicious=malicious or (),
+        pause=pause,
         deployed=deployed,
         out=out,
         threads=threads,
@@ -143,6 +147,7 @@ def simulate(
         "task_digest": run.spec.digest,
         "proposal_bytes": get_proposal_format(run.spec).file_bytes,
         "rounds": [each.model_dump(mode="json") for each in run.rounds],
+        "alert": run.alert and run.alert.model_dump(mode="json"),
         "relaxed_rules": run.relaxed_rules,
         "validation": run.validation and run.validation.model_dump(mode="json"),
         "learning_curve": (curve := run.learning_curve) and json.loads(curve.model_dump_json()),
@@ -154,6 +159,7 @@ def simulate(
         *([f"{curve}\n"] if curve else []),
         *([f"{run.validation}\nstudy report: {study}\n"] if run.validation else []),
         *(f"{name}\n{each}\n" for name, each in comparisons.items()),
+        *([run.alert.describe()] if run.alert else []),
         *(f"relaxed: {rule}" for rule in run.relaxed_rules),
         f"a proposal has {report['proposal_bytes']:,} bytes",
         f"wrote {run.folder}; to compare its models, run: collegium evaluate {run.folder} TEST_DATA{cache}",

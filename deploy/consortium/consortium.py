@@ -2,15 +2,17 @@
 
 import math
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Self
 
 from collegium.task_folder import BuiltTask
+from contracts.api.alerts import QualityAlert
 from contracts.api.rounds import VoterMetric
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Standing
+from contracts.quality import PlayedRound, review_rounds
 from contracts.task.parent import Parent, read_parent
 from contracts.validation.precision import (
     MAX_WIDTH,
@@ -63,6 +65,7 @@ class RoundResult:
         losses_before_nats: Each honest voter's validation loss of the parent. Deployed nodes publish none.
         losses_after_nats: The same for `model`.
         voter_metric: A new model's metric on probe or held-out records.
+        alert: Why a private task should not go on after this round.
     """
 
     number: int
@@ -75,6 +78,7 @@ class RoundResult:
     losses_before_nats: Mapping[str, float]
     losses_after_nats: Mapping[str, float]
     voter_metric: VoterMetric | None = None
+    alert: QualityAlert | None = None
 
 
 @dataclass(frozen=True)
@@ -161,6 +165,21 @@ class Consortium:
         """Read the parent of the first round."""
         spec = self.task.spec
         return read_parent(spec, spec.initial_adapter_digest, mmap_copy(self.task.adapter_file))
+
+    def review(self, results: Iterable[RoundResult], *, pause: bool) -> Iterator[RoundResult]:
+        """Yield a task's results with the alerts that a hub would raise; with `pause`, stop at the first."""
+        played: list[PlayedRound] = []
+        for done, result in enumerate(results, 1):
+            alert = None
+            if self.task.spec.has_noisy_updates and result.phase is not Phase.ABORTED:
+                is_rejected, standings = result.phase is Phase.REJECTED, result.standings.values()
+                played.append(PlayedRound(result.number, is_rejected, standings, result.voter_metric))
+                alert = review_rounds(played, self.task.terms.rounds - done)
+            yield replace(result, alert=alert)
+            if alert and pause:
+                return
+            if alert:
+                played.clear()
 
     def read_policies(self, network: str) -> dict[str, Policy]:
         """Read the current policies of a network's hospitals, by hospital name."""

@@ -90,8 +90,11 @@ class InProcessConsortium:
             self._all_backends[name] = backend(file, self._runner)
         self.backends = {name: self._all_backends[name] for name in consortium.training_folders}
 
-    def play(self) -> Iterator[RoundResult]:
-        """Yield each round's result, until the last round or until the task's early stopping rule applies."""
+    def play(self, *, pause: bool = True) -> Iterator[RoundResult]:
+        """Yield each round's result until the last one, early stopping or, with `pause`, an alert."""
+        return self._consortium.review(self._play_rounds(), pause=pause)
+
+    def _play_rounds(self) -> Iterator[RoundResult]:
         parent, stagnant_rounds = self._consortium.read_initial_adapter(), 0
         for number in range(1, self._terms.rounds + 1):
             self._progress("rounds", number - 1, self._terms.rounds)

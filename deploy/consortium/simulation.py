@@ -11,6 +11,7 @@ from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
 
 from collegium.common.cli.output import print_status, progress_bars
+from contracts.api.alerts import QualityAlert
 from contracts.task import TaskSpec
 from contracts.task.parent import Parent
 from contracts.task.probes import NO_SCORES_NOTICE
@@ -27,7 +28,8 @@ from tier_local.learning.data.mapping import TomlSource
 from tier_local.learning.data.records import TEST_FILE, TRAINING_FILE, read_json_lines
 from tier_local.learning.data.tables import DataSource
 from tier_local.learning.evaluation.results import BASE, FEDERATED, LOSS, ROUND_PREFIX
-from tier_local.learning.run import HOSPITALS_FOLDER, RoundSummary, Run
+from tier_local.learning.round_summary import RoundSummary
+from tier_local.learning.run import HOSPITALS_FOLDER, Run
 from tier_local.learning.tasks.check import CheckResult
 from tier_local.learning.tasks.task import Task
 from tier_local.runners.in_process import build_site_file
@@ -69,6 +71,7 @@ def simulate(
     policy: Mapping[str, object] | None = None,
     hospital_policies: Mapping[str, Mapping[str, object]] | None = None,
     malicious: Collection[str] = (),
+    pause: bool = True,
     deployed: "bool | LocalDeployment" = False,
     out: str | Path | None = None,
     threads: int | None = None,
@@ -112,6 +115,8 @@ def simulate(
         policy: Changes to every hospital's policy, such as `{"min_group_records": 1}`.
         hospital_policies: Further changes for single hospitals, by `NETWORK/HOSPITAL`.
         malicious: The networks that reverse and boost their updates, and vote against all others.
+        pause: Stop a private task where a hub would pause it: if the networks refuse each other's work, or
+            the model is harmed or stays at the trivial answer. `Run.alert` has the cause. False goes on.
         deployed: Start NVFlare, Flower, the hub and a chain, verify the rounds, and write `report.json`.
             Needs a source checkout. A `LocalDeployment` keeps running afterwards. Its folder replaces `out`,
             and keeps the records.
@@ -203,12 +208,14 @@ def simulate(
             cleanup.callback(_delete_private_files, consortium)
         round_models = Path(cleanup.enter_context(TemporaryDirectory(dir=run.folder)))
         with preloading, _start(task, consortium, malicious, deployed=deployed) as running:
-            for result in running.play():
+            for result in running.play(pause=pause):
                 _save_round(run, result)
                 if learning_curve:
                     (round_models / f"{result.number}.safetensors").write_bytes(result.model.data)
                 print_status(str(run.rounds[-1]))
-            if len(run.rounds) < built.terms.rounds:
+                if result.alert:
+                    print_status(f"warning: {_describe_alert(result.alert, pause=pause)}")
+            if len(run.rounds) < built.terms.rounds and not (run.alert and pause):
                 print_status("stopped early: the validation loss no longer improved enough")
             is_trained = result.model.digest != built.spec.initial_adapter_digest
             if validate and is_trained and (validation := running.validate(result.model)):
@@ -226,6 +233,14 @@ def simulate(
         report = report.model_copy(update={"test_set": run.learning_curve, "validation": run.validation})
         write_json(layout.report, report.model_dump(mode="json"))
     return run
+
+
+def _describe_alert(alert: QualityAlert, *, pause: bool) -> str:
+    if not alert.rounds_left:
+        return alert.describe()
+    if not pause:
+        return f"a hub would pause the task: {alert}"
+    return f"{alert.describe()} To play all rounds anyway, pass --no-pause (in Python, pause=False)."
 
 
 def _delete_private_files(consortium: Consortium) -> None:
@@ -448,6 +463,7 @@ def _save_round(run: Run, result: RoundResult) -> None:
             losses_after_nats=dict(result.losses_after_nats),
             improvement_micronats=result.improvement_micronats,
             voter_metric=result.voter_metric,
+            alert=result.alert,
         )
     )
 

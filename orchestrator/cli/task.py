@@ -16,7 +16,9 @@ from collegium.common.cli.output import (
     print_status,
 )
 from contracts.api.rounds import RoundResponse
+from contracts.api.tasks import TaskResponse
 from contracts.protocol.phase import Phase
+from contracts.protocol.terms import format_unix_time
 from orchestrator.cli.client import Hub
 from orchestrator.cli.inputs import TaskOption, translate_file_errors
 from orchestrator.cli.waiting import timeout_error
@@ -35,6 +37,7 @@ def list_tasks(api: Hub) -> CommandResult:
             f"{each.task}  {each.name or '-'}: {each.status}, {each.rounds_played} of {each.terms.rounds} "
             f"rounds, {len(each.approved)} nodes approve"
             + (f"; halted, because round {each.forged_round} is forged" if each.forged_round else "")
+            + (f"\n  {_describe_alert(each)}" if each.quality_alert else "")
         ),
         "no tasks found",
     )
@@ -74,7 +77,8 @@ def watch(
 ) -> CommandResult:
     """Print each phase change until the round or the task ends.
 
-    Exits with 1 unless every round became final. Aborted rounds that were repeated do not count.
+    Exits with 1 unless every round became final, or if the hub pauses a private task for its quality.
+    Aborted rounds that were repeated do not count.
     """
     closed = _wait_for_rounds(api, task, round_number, timeout_s)
     closed = [each for each in closed if each.phase is not Phase.ABORTED or each is closed[-1]]
@@ -108,8 +112,25 @@ def _wait_for_rounds(
         # A task that is cancelled or stops early ends before its last round.
         is_over = bool(closed) if round_number is not None else state.status in _ENDED_STATUSES
         if is_over:
+            if state.quality_alert:
+                print_status(f"warning: {_describe_alert(state)}")
             return closed
+        if state.quality_alert and state.status == "paused":
+            raise CommandError(
+                _describe_alert(state), code=state.quality_alert.cause, exit_code=ExitCode.FAILED
+            )
     raise timeout_error(f"the rounds of task {task}", timeout_s)
+
+
+def _describe_alert(task: TaskResponse) -> str:
+    assert task.quality_alert is not None
+    text = task.quality_alert.describe()
+    if task.status != "paused":
+        return text
+    return (
+        f"{text} Before the task expires on {format_unix_time(task.expiry_unix_s or 0)}, go on with "
+        f"`collegium api unpause_task task={task.task}`, or have the council void a round or cancel the task."
+    )
 
 
 def _format_round(each: RoundResponse) -> str:

@@ -9,6 +9,7 @@ from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from starlette.requests import Request
 
 from collegium.study.plots import Axis
+from contracts.api.lifecycle import QUALITY_CAUSES
 from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE
 from contracts.protocol.settlement import compute_payout, count_tolerated_dishonest
 from contracts.task.proposal import get_proposal_format
@@ -60,6 +61,7 @@ def _environment(language: Language) -> Environment:
         asset=asset_url,
         proposal_format=get_proposal_format,
         payout=compute_payout,
+        QUALITY_CAUSES=QUALITY_CAUSES,
         BROKEN_SCORE=BROKEN_SCORE,
         UNAVAILABLE_SCORE=UNAVAILABLE_SCORE,
     )

@@ -29,6 +29,7 @@ from orchestrator.database.tables import SUBJECTS, load_warnings
 from orchestrator.events.feed import EventFeed
 from orchestrator.reports.consortium import ConsortiumView
 from orchestrator.rounds.aggregates import list_forged_rounds
+from orchestrator.tasks.alerts import AlertRepository
 from orchestrator.web.access.concurrency_limiter import THREADS
 from orchestrator.web.authorization import AuthenticatedRoute
 
@@ -115,7 +116,9 @@ class HubCollector(Collector):
 
 
 def _database_metrics(unit: UnitOfWork, now_unix_s: int) -> Iterator[Metric]:
-    tasks = collections.Counter[str](task.status for task in unit[ProjectionRepository].tasks())
+    tasks = collections.Counter[str](
+        map(unit[AlertRepository].get_status, unit[ProjectionRepository].tasks())
+    )
     yield _labelled("collegium_tasks", "Tasks by status.", "status", tasks)
     forged = len(list_forged_rounds(unit, now_unix_s))
     yield GaugeMetricFamily("collegium_forged_rounds", "Forged rounds that await the council.", forged)

@@ -2,11 +2,13 @@
 
 import math
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Literal
 
 from contracts.api.rounds import MetricValue, VoterMetric
 from contracts.protocol.improvement import RoundImprovement
+from contracts.quality import PERFECT_SCORES
+from contracts.task import TaskSpec
 from orchestrator.chain.projection.state import TaskState
 from orchestrator.database import UnitOfWork
 from orchestrator.rounds.aggregates import AggregateRepository
@@ -35,19 +37,30 @@ class LearningCurve:
         source: With `probes` and `heldout`, the points have 95% confidence intervals. With `votes`, they have
             the range of the voters' results in that round.
         points: At least one, in order.
+        trivial: The result of the best constant prediction, if it is known.
+        has_noise: Whether the points carry privacy noise, which their intervals cover.
+        rejected: The rounds that have no point because they left the model unchanged.
     """
 
     metric: str
     source: Literal["probes", "heldout", "votes"]
     points: Sequence[CurvePoint]
+    trivial: float | None = None
+    has_noise: bool = False
+    rejected: Sequence[int] = ()
+
+    @property
+    def rounds(self) -> list[int]:
+        """The rounds that have a point or were rejected, in order."""
+        return sorted({*self.rejected, *(each.round for each in self.points)})
 
 
-def load_learning_curve(unit: UnitOfWork, task: TaskState) -> LearningCurve | None:
-    """Return the curve of a task whose voters score proposals, or None before its first played round.
+def load_learning_curve(unit: UnitOfWork, task: TaskState, spec: TaskSpec | None) -> LearningCurve | None:
+    """Return a task's curve, or None if its voters have measured nothing.
 
     It shows the task's own metric, if voters report one. Otherwise they publish only by how much
     each round lowers their loss, which adds up to a reduction in perplexity: 1 - exp(-sum of medians).
-    Voided and forged rounds are left out.
+    Noisy votes are no losses, and give no curve. Voided and forged rounds are left out.
     """
     aggregates = unit[AggregateRepository]
     forged_round = aggregates.forged_rounds.get(task.task, math.inf)
@@ -55,29 +68,34 @@ def load_learning_curve(unit: UnitOfWork, task: TaskState) -> LearningCurve | No
         return None
     reported = aggregates.load_voter_metrics(task.task)
     if metrics := {each.round: reported[each.round] for each in played if each.round in reported}:
-        return build_metric_curve(metrics)
+        rejected = [each.round for each in played if each.is_rejected]
+        return replace(build_metric_curve(metrics), rejected=rejected)
+    if spec and (spec.has_noisy_votes or not spec.has_scores):
+        return None
     return LearningCurve("perplexity_reduction", "votes", list(_accumulate(played)))
 
 
 def build_metric_curve(metrics: Mapping[int, VoterMetric]) -> LearningCurve:
-    """Return the curve of the metric that the latest round has. A loss becomes a perplexity."""
+    """Return the curve of the metric that the latest round has. An exact loss becomes a perplexity."""
     latest = metrics[max(metrics)]
     name = latest.name
-    is_loss = name == "loss_nats"
+    # The exponential of a noisy interval would dwarf the curve.
+    is_loss = name == "loss_nats" and not latest.has_noise
 
     def convert(value: float) -> float:
-        if name in ("accuracy", "auroc"):
-            return max(0, min(value, 1))
+        if name in PERFECT_SCORES:
+            return max(0, min(value, PERFECT_SCORES[name]))
         return math.exp(min(value, _MAX_NATS)) if is_loss else max(-_MAX_METRIC, min(value, _MAX_METRIC))
 
     values: dict[int, MetricValue] = {number: each for number, each in metrics.items() if each.name == name}
     if initial := metrics[min(values)].initial:
         values[0] = initial
     points = [
-        CurvePoint(number, *map(convert, (each.value, each.low, each.high)))
+        CurvePoint(number, *map(convert, (each.value, min(each.low, each.value), max(each.high, each.value))))
         for number, each in sorted(values.items())
     ]
-    return LearningCurve("perplexity" if is_loss else name, latest.source, points)
+    trivial = None if latest.trivial is None else convert(latest.trivial)
+    return LearningCurve("perplexity" if is_loss else name, latest.source, points, trivial, latest.has_noise)
 
 
 def _accumulate(played: Sequence[RoundImprovement]) -> Iterator[CurvePoint]:

@@ -3,6 +3,8 @@
 from collections.abc import Iterator
 
 from collegium.common.notifications.notices import Notice, list_task_notices, quote_name
+from contracts.api.lifecycle import QUALITY_CAUSES
+from contracts.protocol.terms import format_unix_time
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.reports.consortium import ConsortiumView
 from orchestrator.reports.overview import build_overview
@@ -31,6 +33,12 @@ def list_notices(consortium: ConsortiumView, public_url: str, stuck_after_s: int
             case "withdrawal":
                 text = f"A withdrawal of consent in task {each.task} awaits a remedy"
                 path = f"withdrawals/{each.number}"
+            case cause if cause in QUALITY_CAUSES:
+                text = (
+                    f"Task {each.task} is paused after round {each.number}, because {QUALITY_CAUSES[cause]}. "
+                    f"It expires on {format_unix_time(each.until_unix_s or 0)}"
+                )
+                path = f"tasks/{each.task}#round-{each.number}"
             case _:
                 continue
         notices.append(Notice(path, f"{text}: {public_url}/{path}"))

@@ -178,7 +178,15 @@ def _find_requests(consortium: ConsortiumView, node: str, decided: set[int]) -> 
 def _find_idle_tasks(consortium: ConsortiumView) -> Iterator[DetailedWait]:
     """Yield the tasks that are paused, or for which too few networks are left that could approve."""
     for task in _list_ongoing(consortium):
-        if cause := require_task(consortium.unit, task.task).pause_cause:
+        if alert := task.quality_alert:
+            yield DetailedWait(
+                party="hub",
+                cause=alert.cause,
+                task=task.task,
+                number=alert.round,
+                until_unix_s=task.expiry_unix_s,
+            )
+        elif cause := require_task(consortium.unit, task.task).pause_cause:
             yield DetailedWait(party="council", cause=cause, task=task.task)
         elif consortium.lacks_approvals(task) and any(
             each.cause == "too_few_networks" for each in consortium.blocking_waits(task)

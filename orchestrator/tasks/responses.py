@@ -11,6 +11,7 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import TaskState
 from orchestrator.database import UnitOfWork
 from orchestrator.rounds.aggregates import AggregateRepository
+from orchestrator.tasks.alerts import AlertRepository
 from orchestrator.tasks.queries import SpecRepository
 from orchestrator.tasks.tables import WorkEvidenceRecord
 
@@ -30,7 +31,9 @@ def build_task_responses(unit: UnitOfWork, tasks: Sequence[TaskState]) -> list[T
             purpose=metadata[task.terms.spec_digest].purpose,
             requested_nodes=metadata[task.terms.spec_digest].requested_nodes,
             final=unit[ProjectionRepository].is_final(task),
-            status=task.status,
+            status=unit[AlertRepository].get_status(task),
+            quality_alert=unit[AlertRepository].find(task),
+            expiry_unix_s=None if task.is_over else task.expiry_unix_s,
             forged_round=unit[AggregateRepository].forged_rounds.get(task.task),
             spec_digest=task.terms.spec_digest,
             open_round=task.rounds_requested if task.has_open_round else None,

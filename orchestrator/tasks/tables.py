@@ -1,4 +1,4 @@
-"""Database tables for task spec metadata, the networks' statistics and reports, waits and work evidence."""
+"""Database tables for task spec metadata, the networks' statistics and reports, waits and alerts."""
 
 from typing import Any
 
@@ -70,6 +70,18 @@ class WorkEvidenceRecord(DataclassTable):
     agreements: Mapped[list[tuple[str, dict[str, float]]]] = mapped_column(JSON)
     """For each round in order: a hash of the files that it was computed from, and the values by node."""
     summary: Mapped[dict[str, Any]] = mapped_column(JSON)
+
+
+class QualityAlertRecord(DataclassTable):
+    """The `QualityAlert` after a round. It applies while that is the task's last played round."""
+
+    __tablename__ = "quality_alerts"
+
+    task: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
+    round: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
+    alert: Mapped[dict[str, Any]] = mapped_column(JSON)
+    is_dismissed: Mapped[bool] = mapped_column(default=False)
+    """Whether an admin has let the task go on."""
 
 
 class WaitRecord(DataclassTable):

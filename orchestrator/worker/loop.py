@@ -42,6 +42,7 @@ from orchestrator.worker.idle import IdleSchedule
 from orchestrator.worker.indexer import Indexer
 from orchestrator.worker.metrics import WorkerMetrics
 from orchestrator.worker.notifications import HubNotifications
+from orchestrator.worker.quality import QualityReviewer
 from orchestrator.worker.reconciler.service import Reconciler
 from orchestrator.worker.retention import RetentionService
 from orchestrator.worker.waits import WaitTracker
@@ -79,6 +80,7 @@ class Worker:
         absentees: Lets rounds go on without the networks that cannot work.
         notifications: Tells people about pending decisions and stuck tasks.
         work_evidence: Computes the evidence that proposals hold new work.
+        quality: Pauses the private tasks that should not go on.
         idle: Skips iterations while nothing happens.
     """
 
@@ -99,6 +101,7 @@ class Worker:
     absentees: AbsenteeTracker | None = None
     notifications: HubNotifications | None = None
     work_evidence: WorkEvidenceTracker | None = None
+    quality: QualityReviewer | None = None
     idle: IdleSchedule | None = None
     _check_again_s: float = 0.0
     _decide_again_s: float = 0.0
@@ -209,7 +212,7 @@ class Worker:
         queue_executable_actions(self.outbox.database, self.outbox.clock)
         if self.artifacts is not None:
             index_new_specs(self.outbox.database, self.artifacts)
-        decided = self.reconciler.run_once()
+        decided = self.reconciler.run_once(self.quality.run_once() if self.quality else ())
         for run in decided.runs:
             if self.coordinators is not None:
                 self.coordinators.start(run)
@@ -278,6 +281,7 @@ def build_worker(settings: Settings, flower: FlowerRuns | None = None) -> Worker
             settings.notify, database, clock, settings.effective_url, stuck_after_s
         ),
         work_evidence=WorkEvidenceTracker(database, artifacts, clock),
+        quality=QualityReviewer(database, artifacts, clock),
         # Only an iteration renews the lease.
         idle=IdleSchedule(database, reader.head, min(_IDLE_POLLS * settings.poll_s, settings.lease_s / 3)),
     )

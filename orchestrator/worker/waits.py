@@ -32,6 +32,7 @@ from orchestrator.events.rules import Announcement
 from orchestrator.rounds.absences import load_absence_notes
 from orchestrator.rounds.aggregates import AggregateRepository
 from orchestrator.rounds.flower.tables import list_round_runs
+from orchestrator.tasks.alerts import AlertRepository
 from orchestrator.tasks.lifecycle import build_wait, list_undecided, load_parts, load_reports
 from orchestrator.tasks.tables import WaitRecord
 
@@ -191,6 +192,9 @@ def _find_waits(
 ) -> Iterator[_Found]:
     if task.task in unit[AggregateRepository].forged_rounds:
         yield _Found("council", "decision")
+        return
+    if alert := unit[AlertRepository].find_hold(task):
+        yield _Found("hub", alert.cause)
         return
     if task.pause_cause and state is None:
         yield _Found("council", task.pause_cause)

@@ -16,7 +16,7 @@ from tests.bench._rows import Row, format_relaxed_rules
 from tests.bench._scenarios import SEEDS
 from tests.bench._size import TINY
 from tests.bench._studies import NO_REGION, Study, has_data, read_eicu, read_stroke_trial
-from tier_local.learning.run import RoundSummary
+from tier_local.learning.round_summary import RoundSummary
 
 
 @dataclass(frozen=True)

@@ -184,10 +184,12 @@ class Scenario(MemoryConsortium):
         name: str = "auroc",
         source: str = "probes",
         initial: float | None = None,
+        **others: object,
     ) -> None:
         """Store a final round's metric, with an interval of ±0.05."""
         metric = {"name": name, "source": source, "value": value, "low": value - 0.05, "high": value + 0.05}
         metric |= {"initial": initial and {"value": initial, "low": initial - 0.05, "high": initial + 0.05}}
+        metric |= others
         with self.database.write() as unit:
             state = require_round(unit, TASK, number)
             inputs, model = (

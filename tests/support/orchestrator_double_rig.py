@@ -30,6 +30,7 @@ from orchestrator.web.access.api_limits import Limits
 from orchestrator.worker.indexer import Indexer
 from orchestrator.worker.loop import Worker
 from orchestrator.worker.metrics import WorkerMetrics
+from orchestrator.worker.quality import QualityReviewer
 from orchestrator.worker.reconciler.service import Reconciler
 from tests.chain.wallets import recover_account
 from tests.support.chain_double import LaneDouble
@@ -222,6 +223,7 @@ class Rig:
             poll_s=0.01,
             metrics=WorkerMetrics(self.database, self.chain),
             artifacts=self.artifacts,
+            quality=QualityReviewer(database, self.artifacts, self.clock),
         )
 
     def close(self) -> None:

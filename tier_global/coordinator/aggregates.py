@@ -3,7 +3,7 @@
 import logging
 from pathlib import Path
 
-from collegium.common.hub_errors import HubError
+from collegium.common.hub_errors import HubError, HubUnavailableError
 from collegium.common.system.clock import Clock
 from collegium.common.system.retry import Backoff
 from contracts.api.lineage import hash_aggregate_inputs
@@ -90,13 +90,19 @@ class AggregatePublisher:
         return True
 
     def report_metric(self, view: RoundResponse, node: str, metric: VoterMetric) -> None:
-        """Note a voter's metric of the aggregate, and give the hub the lower median. Errors are logged."""
+        """Note a voter's metric of the aggregate, and give the hub the median.
+
+        Raises:
+            HubUnavailableError: Repeat the call, because the hub may have to pause the task for this report.
+        """
         self._metrics[node] = metric
         median = VoterMetric.from_reports(self._metrics.values())
         inputs = hash_aggregate_inputs(view.parent_digest, _accepted(view))
         if digest := self._computed.get(inputs):
             try:
                 self._hub.report_aggregate(view.task, view.round, inputs, digest, median)
+            except HubUnavailableError:
+                raise
             except HubError as error:
                 log.warning("cannot report the aggregate's metric: %s", error)
 

@@ -21,7 +21,6 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property, partial
 from pathlib import Path
-from statistics import fmean
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 from urllib.parse import quote
 
@@ -32,7 +31,7 @@ from pydantic_core import to_json
 from collegium.common.cli.output import print_status, progress_bars
 from collegium.common.system.files import atomic_write
 from contracts.adapter.manifest import Buffer, Tensors
-from contracts.api.rounds import VoterMetric
+from contracts.api.alerts import QualityAlert
 from contracts.digests import file_digest
 from contracts.sanitize import describe_validation_error, sanitize_text
 from contracts.task import TaskSpec
@@ -64,6 +63,7 @@ from tier_local.learning.kinds.registry import load_exam, load_kind
 from tier_local.learning.models.model_cache import find as find_base_model
 from tier_local.learning.models.model_files import require_same_model
 from tier_local.learning.plugins.store import find_kind_plugin
+from tier_local.learning.round_summary import RoundSummary
 from tier_local.learning.tasks.check import load_records, refuse_test_part
 from tier_local.learning.training.saved_adapter import SavedAdapter, load_adapter_tensors
 from tier_local.learning.training.task_model import TaskModel
@@ -76,44 +76,6 @@ _LEARNING_CURVE_FILE = "learning-curve.json"
 _MAX_LEGEND_ENTRIES = 10
 _FLAT_SLOPE = 0.1
 _ModelT = TypeVar("_ModelT", bound=BaseModel)
-
-
-class RoundSummary(BaseModel):
-    """What happened in one round.
-
-    Attributes:
-        round: The round's number, from 1.
-        outcome: The phase in which it ended; `final` if it changed the model.
-        model_digest: The model after the round.
-        proposals: What became of each network's proposal, such as `accepted`.
-        losses_before_nats: Each voter's validation loss before the round. Empty in a task without scores.
-        losses_after_nats: The same after it.
-        improvement_micronats: The improvement that the votes established, if any.
-        voter_metric: The new model's metric on probe or held-out records, if the round has produced one.
-    """
-
-    model_config = ConfigDict(frozen=True, extra="forbid", ser_json_inf_nan="strings")
-
-    round: int
-    outcome: str
-    model_digest: str
-    proposals: dict[str, str]
-    losses_before_nats: dict[str, float]
-    losses_after_nats: dict[str, float]
-    improvement_micronats: int | None
-    voter_metric: VoterMetric | None = None
-
-    def __str__(self) -> str:
-        accepted = list(self.proposals.values()).count("accepted")
-        text = f"round {self.round}: {self.outcome}, {accepted} of {len(self.proposals)} proposals accepted"
-        if self.outcome == "rejected" and accepted == len(self.proposals):
-            return f"{text}, but too many voters found their aggregate worse than the last model"
-        metric = self.voter_metric
-        records = "probe" if metric and metric.source == "probes" else "validation"
-        if self.losses_before_nats and self.losses_after_nats:
-            before, after = fmean(self.losses_before_nats.values()), fmean(self.losses_after_nats.values())
-            text += f", {records} loss {before:.3f} -> {after:.3f} nats"
-        return f"{text}, {records} {metric}" if metric else text
 
 
 class Owner(BaseModel):
@@ -216,6 +178,11 @@ class Run:
     def rounds(self) -> Sequence[RoundSummary]:
         """What happened in each round. Empty for a download from a hub."""
         return self._contents.rounds
+
+    @property
+    def alert(self) -> QualityAlert | None:
+        """Why a private task paused or ended badly: work was refused, or the model is harmed or trivial."""
+        return self.rounds[-1].alert if self.rounds else None
 
     @property
     def relaxed_rules(self) -> Sequence[str]:
@@ -429,6 +396,7 @@ class Run:
         return evaluation.model_copy(
             update={
                 "rejected": tuple(rejected),
+                "notes": (*evaluation.notes, *self._list_alerts()),
                 "relaxed_rules": self.relaxed_rules,
                 "adapter_digests": {name: file_digest(file) for name, file in files.items()},
             }
@@ -564,7 +532,11 @@ class Run:
             self.validation,
             rounds=sum(each.outcome == "final" for each in self.rounds) if self.rounds else None,
             is_simulation=bool(self.rounds),
-            warnings=[*notes, *(f"Relaxed rule: {rule}" for rule in self.relaxed_rules)],
+            warnings=[
+                *notes,
+                *self._list_alerts(),
+                *(f"Relaxed rule: {rule}" for rule in self.relaxed_rules),
+            ],
             coefficients=(
                 self._kind.list_coefficients(self.spec, self.load_adapter(FEDERATED))
                 if self.spec.data.tags.is_tabular and FEDERATED in self.adapters
@@ -605,7 +577,8 @@ class Run:
 
     def __repr__(self) -> str:
         title = f"{self.folder}: task {self.spec.name}, with the models {', '.join(self.adapters)}"
-        return sanitize_text("\n".join([title, *map(str, self.rounds), *self._list_relaxed_rules()]))
+        lines = [title, *map(str, self.rounds), *self._list_alerts(), *self._list_relaxed_rules()]
+        return sanitize_text("\n".join(lines))
 
     @cached_property
     def _kind(self) -> AnyKind:
@@ -648,6 +621,9 @@ class Run:
         if "patient" in named and not Header(file).find([named["patient"]]):
             del named["patient"]
         return {role: name for role, name in {**named, **columns}.items() if name and role != "site"}
+
+    def _list_alerts(self) -> list[str]:
+        return [self.alert.describe()] if self.alert else []
 
     def _list_relaxed_rules(self) -> list[str]:
         return [f"relaxed: {rule}" for rule in self.relaxed_rules]

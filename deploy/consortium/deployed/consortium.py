@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from enum import StrEnum
+from functools import partial
 from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -16,6 +17,7 @@ from safetensors import SafetensorError
 from collegium.common.cli.output import print_status
 from collegium.task_folder import TERMS_FILE
 from contracts.api.rounds import RoundResponse
+from contracts.api.tasks import TaskResponse
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import Admit, CreateTask
 from contracts.protocol.improvement import compute_improvement
@@ -105,11 +107,14 @@ class DeployedConsortium:
                 start_hospitals(hub.supervisor, consortium, hosts)
         return running
 
-    def play(self) -> Iterator[RoundResult]:
-        """Create the task, yield each round's result, await any payout, and verify all against the chain."""
+    def play(self, *, pause: bool = True) -> Iterator[RoundResult]:
+        """Create the task, yield each round's result, await any payout, and verify all against the chain.
+
+        A task that the hub pauses for an alert stays so, without a payout. Without `pause`, it goes on.
+        """
         task = self.create_task()
-        yield from self.follow_rounds(task)
-        if self.hub.client.task(task).treasury:
+        yield from self.consortium.review(self.follow_rounds(task, pause=pause), pause=pause)
+        if _is_due_payout(self.hub.client.task(task)):
             with show_step(self.console, "Waiting for the payout"):
                 wait_for_payout(self.hub, task)
         with show_step(self.console, "Verifying every round"):
@@ -141,7 +146,7 @@ class DeployedConsortium:
             audit=hub.run_command("audit", "verify", "--from-database"),
             rounds=tuple(hub.client.rounds(task.task)),
             networks=self.nodes,
-            money=wait_for_payout(hub, task.task) if task.treasury else None,
+            money=wait_for_payout(hub, task.task) if _is_due_payout(task) else None,
         )
 
     def create_task(self) -> int:
@@ -184,14 +189,18 @@ class DeployedConsortium:
                 host=self.hosts.network(name),
             )
 
-    def follow_rounds(self, task: int) -> Iterator[RoundResult]:
-        """Show a task's progress, and yield each round as it closes. An aborted round is repeated instead."""
+    def follow_rounds(self, task: int, *, pause: bool = True) -> Iterator[RoundResult]:
+        """Show a task's progress, and yield each round as it closes. An aborted round is repeated instead.
+
+        Raises:
+            ConsortiumError: The task is paused. Without `pause`, it goes on after an alert instead.
+        """
         hub, terms = self.hub, self.consortium.task.terms
         watcher = RoundWatcher(hub.client, hub.layout, hub.supervisor, self.console)
         for number in count(1):
-            if hub.client.task(task).status == "paused":
-                raise ConsortiumError(f"the task was paused after {number - 1} rounds; see {hub.layout.logs}")
-            closed = watcher.follow(task, number, terms.longest_round_s)
+            closed = watcher.follow(
+                task, number, terms.longest_round_s, partial(self._check_pause, task, pause)
+            )
             if closed.phase is Phase.ABORTED:
                 continue
             state = hub.client.task(task)
@@ -202,6 +211,14 @@ class DeployedConsortium:
             yield self._read_result(closed)
             if state.ended_unix_s is not None and state.rounds_closed == number:
                 return
+
+    def _check_pause(self, task: int, pause: bool) -> None:
+        if (state := self.hub.client.task(task)).status != "paused":
+            return
+        if pause or state.quality_alert is None:
+            cause = state.quality_alert or f"see {self.hub.layout.logs}"
+            raise ConsortiumError(f"the task was paused after {state.rounds_closed} rounds; {cause}")
+        self.hub.client.unpause_task(task)
 
     def _enrol_networks(self, inner: InnerMode, inner_backends: Mapping[str, str]) -> None:
         """Invite and set up each node, approve it as the hub's admin, and have the council admit it."""
@@ -388,6 +405,10 @@ def build_network_table(consortium: Consortium, name: str, inner: InnerMode) -> 
         # As in a simulation, a hospital that fails must not change the result unnoticed.
         table["min_sites"] = required
     return table
+
+
+def _is_due_payout(task: TaskResponse) -> bool:
+    return task.treasury is not None and task.ended_unix_s is not None
 
 
 def _create_ordered_keys(layout: RunLayout, networks: Collection[str]) -> dict[str, str]:

@@ -2,7 +2,7 @@
 
 import os
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -44,13 +44,16 @@ class RoundWatcher:
     _phase_start_unix_s: float = 0.0
     _bar_ids: dict[str, rich_progress.TaskID] = field(default_factory=dict)
 
-    def follow(self, task: int, round_number: int, timeout_s: float) -> RoundResponse:
+    def follow(
+        self, task: int, round_number: int, timeout_s: float, check: Callable[[], None] = lambda: None
+    ) -> RoundResponse:
         """Show a round's progress until it closes, and return the closed round.
 
         Args:
             task: The task's number.
             round_number: The round to follow; it need not have started.
             timeout_s: How long to wait for it to close.
+            check: Called while the round has not started, and raises if it never will.
 
         Raises:
             ConsortiumError: A daemon exited, or the round did not close in time.
@@ -66,6 +69,7 @@ class RoundWatcher:
                 nonlocal latest
                 latest = self.hub.round(task, round_number)
                 if latest is None:
+                    check()
                     return False
                 bars.update(round_bar, completed=latest.phase - Phase.REQUESTED, status=latest.phase.label)
                 self._show(latest, bars)

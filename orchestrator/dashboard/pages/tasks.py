@@ -1,6 +1,7 @@
 """Task pages: list, details, approval, lifecycle actions and compliance reports."""
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Annotated, Any
 
 from fastapi import Query
@@ -10,7 +11,7 @@ from collegium.common.web.errors import ApiError
 from collegium.common.web.keyset import NEWEST
 from contracts.api.tasks import TaskResponse
 from contracts.errors import ProtocolError
-from contracts.protocol.governance_actions import Cancel, Pause, Unpause, WithholdPoints
+from contracts.protocol.governance_actions import Cancel, Pause, WithholdPoints
 from contracts.protocol.terms import Terms
 from contracts.task import TaskSpec
 from contracts.task.data import example_parts
@@ -115,8 +116,12 @@ def pause(task: TaskInPath, ctx: PageContextDep) -> Response:
 
 @router.form("/tasks/{task}/unpause", "unpause_task")
 def unpause(task: TaskInPath, ctx: PageContextDep) -> Response:
-    """Draft a governance action that unpauses the task."""
-    return _draft_action(ctx, Unpause(task=task))
+    """End the hub's own pause, and draft a governance action that ends one on chain."""
+    with ctx.read_consortium() as consortium:
+        found, is_on_chain = consortium.task(task), require_task(consortium.unit, task).is_paused
+    kind = "go_on" if found.quality_alert and not is_on_chain else "unpause"
+    perform = partial(ctx.services[GovernanceActionService].unpause_task, task, None)
+    return ctx.confirm(kind, f"/tasks/{task}", perform, name=found.name or task)
 
 
 @router.form("/tasks/{task}/cancel", "cancel_task")
@@ -192,7 +197,7 @@ def load_task_context(
         "is_enrolling": bool(list_undecided(unit, state, consortium.now_unix_s, parts)),
         "networks": map_task(consortium, statuses, task, visible, votes_on_patients=on_patients),
         "progress": {each.node: each for each in progress},
-        "curve": load_learning_curve(unit, state) if spec is None or spec.has_scores else None,
+        "curve": load_learning_curve(unit, state, spec),
         "last_closed": next((each for each in rounds if each.round == task.rounds_closed), None),
     }
 
@@ -222,7 +227,7 @@ def _draft_withholding(ctx: PageContext, task: int, node: str, *, is_withheld: b
     return ctx.confirm("withhold" if is_withheld else "release", f"/tasks/{task}", draft, name=name)
 
 
-def _draft_action(ctx: PageContext, call: Pause | Unpause | Cancel) -> Response:
+def _draft_action(ctx: PageContext, call: Pause | Cancel) -> Response:
     with ctx.read_consortium() as consortium:
         name = consortium.task(call.task).name or call.task
     actions = ctx.services[GovernanceActionService]

@@ -19,6 +19,7 @@ from orchestrator.chain.projection.lookups import require_node, require_round, r
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.database import UnitOfWork
 from orchestrator.rounds.aggregates import AggregateRepository
+from orchestrator.tasks.alerts import AlertRepository
 
 
 def check_call(unit: UnitOfWork, call: GovernanceCall, now_unix_s: int) -> None:
@@ -53,7 +54,12 @@ def check_call(unit: UnitOfWork, call: GovernanceCall, now_unix_s: int) -> None:
             if task.is_paused and isinstance(call, Pause):
                 raise ConflictError(f"task {task.task} is paused already", code="task_paused")
             if not task.is_paused and isinstance(call, Unpause):
-                raise ConflictError(f"task {task.task} is not paused", code="task_not_paused")
+                message = f"task {task.task} is not paused"
+                if unit[AlertRepository].find_hold(task):
+                    message += (
+                        f" on chain, only at the hub; run `collegium api unpause_task task={task.task}`"
+                    )
+                raise ConflictError(message, code="task_not_paused")
         case VoidRound():
             state = require_round(unit, call.task, call.round)
             until_unix_s = (state.closed_unix_s or 0) + require_task(unit, call.task).terms.appeal_s

@@ -4,7 +4,7 @@ import json
 from http import HTTPStatus
 from typing import Annotated, Any, Literal
 
-from fastapi import APIRouter, Path, Query
+from fastapi import APIRouter, Path, Query, Response
 from pydantic import Field, TypeAdapter, field_validator
 
 from collegium.common.web.pagination import PagingDep
@@ -18,7 +18,6 @@ from contracts.protocol.governance_actions import (
     GovernanceCall,
     MemberSignature,
     Pause,
-    Unpause,
 )
 from contracts.protocol.messages import Address
 from contracts.protocol.terms import Terms
@@ -135,12 +134,21 @@ def pause_task(
     return services[GovernanceActionService].change_task(Pause(task=task), expected)
 
 
-@task_router.delete("/{task}/pause", status_code=HTTPStatus.ACCEPTED)
+@task_router.delete(
+    "/{task}/pause",
+    status_code=HTTPStatus.ACCEPTED,
+    response_model=GovernanceActionResponse,
+    responses={HTTPStatus.NO_CONTENT.value: {"description": "The hub's own pause has ended."}},
+)
 def unpause_task(
     task: TaskInPath, services: ServicesDep, expected: ExpectedVersions
-) -> GovernanceActionResponse:
-    """Draft the action that resumes a paused task."""
-    return services[GovernanceActionService].change_task(Unpause(task=task), expected)
+) -> GovernanceActionResponse | Response:
+    """Draft the action that resumes a paused task.
+
+    If only its `quality_alert` has paused the task, it goes on at once, and the response has no content.
+    """
+    action = services[GovernanceActionService].unpause_task(task, expected)
+    return action or Response(status_code=HTTPStatus.NO_CONTENT)
 
 
 @task_router.post("/{task}/cancellation", status_code=HTTPStatus.ACCEPTED)

@@ -30,7 +30,7 @@ from orchestrator.chain.ports import ExecuteAction
 from orchestrator.chain.projection.lookups import chain_time_unix_s, require_task
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.chain.projection.state import CouncilState
+from orchestrator.chain.projection.state import CouncilState, TaskState
 from orchestrator.chain.rules import SignatureClaim
 from orchestrator.chain.signatures import SignatureService
 from orchestrator.common.clock import WallClock
@@ -49,6 +49,7 @@ from orchestrator.governance.council.rules import (
     with_quorum,
 )
 from orchestrator.governance.council.tables import ActionRecord
+from orchestrator.tasks.alerts import dismiss_alert
 from orchestrator.tasks.responses import build_task_response
 
 MAX_ACTIONS = 1_000
@@ -108,10 +109,8 @@ class GovernanceActionService:
             unit[NameRepository].set_name(terms.spec_digest, name)
             return self.draft(unit, CreateTask(terms=terms))
 
-    def change_task(
-        self, call: Pause | Unpause | Cancel, expected: frozenset[str] | None
-    ) -> GovernanceActionResponse:
-        """Draft an action that pauses, resumes or cancels a task.
+    def change_task(self, call: Pause | Cancel, expected: frozenset[str] | None) -> GovernanceActionResponse:
+        """Draft an action that pauses or cancels a task.
 
         Args:
             call: The change to make.
@@ -121,10 +120,23 @@ class GovernanceActionService:
             PreconditionFailedError: The task has changed since the caller read it.
         """
         with self.database.write() as unit:
-            check_version(
-                compute_task_version(build_task_response(unit, require_task(unit, call.task))), expected
-            )
+            _require_version(unit, call.task, expected)
             return self.draft(unit, call)
+
+    def unpause_task(self, number: int, expected: frozenset[str] | None) -> GovernanceActionResponse | None:
+        """End the hub's own pause of a task, and draft the action that ends one on chain.
+
+        Returns:
+            None if only the hub had paused the task.
+
+        Raises:
+            PreconditionFailedError: The task's version is not among the `expected` ones.
+        """
+        with self.database.write() as unit:
+            task = _require_version(unit, number, expected)
+            if dismiss_alert(unit, task, self.clock.now_unix_s()) and not task.is_paused:
+                return None
+            return self.draft(unit, Unpause(task=number))
 
     def draft_action(self, call: GovernanceCall) -> GovernanceActionResponse:
         """Store an unsigned governance action for a call, in a new transaction, and return it.
@@ -399,6 +411,12 @@ def _responses(
         )
 
     return [response(record) for record in records]
+
+
+def _require_version(unit: UnitOfWork, number: int, expected: frozenset[str] | None) -> TaskState:
+    task = require_task(unit, number)
+    check_version(compute_task_version(build_task_response(unit, task)), expected)
+    return task
 
 
 def _council(unit: UnitOfWork) -> CouncilState:

@@ -1,6 +1,6 @@
 """Queues the contract calls and coordinator runs that are due for each task."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field
 
 from collegium.common.web.correlation import new_correlation_id
@@ -15,6 +15,7 @@ from orchestrator.database import Database, UnitOfWork
 from orchestrator.rounds.aggregates import AggregateRepository
 from orchestrator.rounds.flower.coordinators import needs_coordinator
 from orchestrator.rounds.flower.tables import FlowerRunRecord, list_round_runs
+from orchestrator.tasks.alerts import AlertRepository
 from orchestrator.tasks.lifecycle import list_undecided
 from orchestrator.worker.reconciler import rules as reconciler
 from orchestrator.worker.reconciler.rules import PlannedCall
@@ -51,11 +52,14 @@ class Reconciler:
     can_run_round: Callable[[TaskState], bool] | None = None
     seats: dict[int, tuple[str, ...]] = field(default_factory=dict)
 
-    def run_once(self) -> ReconcileResult:
+    def run_once(self, unreviewed: Collection[int] = ()) -> ReconcileResult:
         """Schedule the contract calls and round coordinators that the tasks need to make progress.
 
         The calls are queued in the database, to be sent to the chain later. A Flower run is recorded for each
         round that needs a coordinator.
+
+        Args:
+            unreviewed: Tasks that get no further round yet, because they may have to pause.
 
         Returns:
             The new runs, which the caller must start, and whether any call was queued.
@@ -67,11 +71,12 @@ class Reconciler:
         with self.database.read() as unit:
             tasks, last = unit[ProjectionRepository].tasks(), unit[ProjectionRepository].last_block()
             startable = (each for each in tasks if each.may_open_rounds and each.approved)
-            enrolling = {each.task for each in startable if list_undecided(unit, each, now_unix_s)}
+            waiting = {each.task for each in startable if list_undecided(unit, each, now_unix_s)}
+            waiting.update(unreviewed, (each.task for each in tasks if unit[AlertRepository].find_hold(each)))
         # Estimate the next block's time: an idle chain may produce no blocks, and a chain may be ahead of the
         # local clock.
         block_unix_s = max(now_unix_s, last.timestamp_unix_s if last else 0)
-        due = {task.task for task in tasks if self._is_due(task, block_unix_s)} - enrolling
+        due = {task.task for task in tasks if self._is_due(task, block_unix_s)} - waiting
         with self.database.read() as unit:
             if not any(self._plan(unit, tasks, due, block_unix_s)):
                 return ReconcileResult()

@@ -33,6 +33,7 @@ SCHEMAS = {
     "0115": "66c99319e49cb5d1",
     "0116": "6379285e134e3d0d",
     "0117": "da58747d3d809be0",
+    "0118": "a7ea0e54f32e8592",
 }
 """Schema digests by revision. A released digest never changes: add a migration and a new entry."""
 
@@ -95,7 +96,7 @@ def test_a_recalibrated_validation_is_computed_again(tmp_path: Path, databases: 
     with engine.begin() as connection:
         config.attributes["connection"] = connection
         command.stamp(config, "0114")
-        for table in ("work_evidence", "task_starts"):
+        for table in ("work_evidence", "task_starts", "quality_alerts"):
             all_tables().tables[table].drop(connection)
         connection.exec_driver_sql("ALTER TABLE spec_metadata DROP COLUMN probes_digest")
         connection.exec_driver_sql("ALTER TABLE round_aggregates DROP COLUMN voter_metric")

@@ -19,7 +19,7 @@ from deploy.demo import random_llama
 from tier_local.cli.run import evaluate_app, predict_app
 from tier_local.common.compute import ComputeOptions
 from tier_local.learning.evaluation import intervals
-from tier_local.learning.run import RoundSummary
+from tier_local.learning.round_summary import RoundSummary
 from tier_local.learning.tasks.check import load_records
 from tier_local.learning.training.learner import Learner
 from tier_local.site.policy.resources import restore_memory_limit

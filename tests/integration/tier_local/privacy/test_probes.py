@@ -47,6 +47,16 @@ def test_probes_stop_poison_and_give_a_metric_without_reading_a_patient(tmp_path
     assert not any(each.depends_on_records for each in votes)
 
 
+@pytest.mark.parametrize(("pause", "rounds"), [(True, 1), (False, 2)])
+def test_two_networks_that_refuse_each_other_pause(tmp_path: Path, pause: bool, rounds: int) -> None:
+    options = {"networks": 2, "malicious": ["network-2"], "pause": pause, "validate": False}
+    collegium.simulate(draft(tmp_path, [], probes=PUBLIC), PATIENTS, out=tmp_path / "run", **options)
+    run = collegium.Run.load(tmp_path / "run")
+    assert (len(run.rounds), run.alert.cause, run.alert.rounds_left) == (rounds, "work_refused", 2 - rounds)
+    assert run.alert.describe() in repr(run)
+    assert run.alert.describe() in run.evaluate(PUBLIC, intervals=False).notes
+
+
 def test_a_sample_supplies_probes_only_if_its_author_says_that_it_is_public(tmp_path: Path) -> None:
     task = draft(tmp_path, warnings := [])
     assert task.spec.probes is None
