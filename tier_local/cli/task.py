@@ -72,6 +72,10 @@ def draft(
             "--one-row-per-person", help="State that no person has two rows, if there is no patient column."
         ),
     ] = False,
+    invented: Annotated[
+        bool,
+        typer.Option("--invented", help="The rows describe nobody: five suffice, and any value is copied."),
+    ] = False,
     private: Annotated[
         bool | None,
         typer.Option(
@@ -156,6 +160,7 @@ def draft(
         positive_label=positive_label,
         subgroups={name: _parse_groups(text) for name, text in groups.items()},
         one_row_per_person=one_row_per_person,
+        invented=invented,
         private=private,
         epsilon=epsilon,
         delta=delta,

@@ -35,7 +35,7 @@ _EXTREME_WORDS = re.compile(
 """What an instrument reports beyond its range. Such a value is not missing."""
 _HIGH_CODES = (9, 77, 88, 99, 99.9, 777, 888, 997, 998, 999, 999.9, 7777, 8888, 9998, 9999, 99999, 999999)
 _LOW_CODES = (-1, -7, -8, *(-code for code in _HIGH_CODES))
-_CODE_NAME = re.compile(
+CODE_NAME = re.compile(
     r"(^|_)(id|code|cd|type|category|icd[0-9]*|snomed|drg|race|ethnicity|marital_status)(_?[0-9]+)?$|(item|concept)id$"
 )
 _UNIT_NAME = re.compile(
@@ -188,7 +188,7 @@ def _guess_type(name: str, counts: Counter[str], doubts: Doubts) -> str:
     if not is_numeric:
         return "string"
     is_shared = 2 * sum(count for count in numeric.values() if count >= MIN_PATIENTS) > numeric.total()
-    is_named = _CODE_NAME.search(split_words(name)) and not numeric.keys() <= {"0", "1"}
+    is_named = CODE_NAME.search(split_words(name)) and not numeric.keys() <= {"0", "1"}
     if is_shared and (is_named or _are_long_codes(numeric)):
         doubts.add(name, 'the numbers are taken for codes of categories; for a quantity, set type = "number"')
         return "string"

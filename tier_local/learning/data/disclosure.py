@@ -2,6 +2,9 @@
 
 A text must be shared by `MIN_PATIENTS` patients. A number must rest on as many, none of whom dominates it.
 This is statistical disclosure control (a threshold rule and top-coding), not differential privacy.
+
+Rows that their author declares invented describe nobody. Each then stands for `MIN_PATIENTS` patients, so
+that the same code, and a plugin's, may copy any of their values.
 """
 
 import heapq
@@ -83,6 +86,7 @@ def require_enough_patients(patients: int, rejected: Counter[str]) -> None:
     if patients < MIN_PATIENTS:
         reason = "".join(f"; most common reason: {each}" for each, _ in rejected.most_common(1))
         found = f"only {patients} patient(s) have a record that is" if patients else "no record is"
+        remedy = ". If the rows are invented, pass --invented (in Python, invented=True)" if patients else ""
         raise InvalidInputError(
-            f"{found} usable for training, but a draft needs {MIN_PATIENTS} patients{reason}"
+            f"{found} usable for training, but a draft needs {MIN_PATIENTS} patients{reason}{remedy}"
         )

@@ -21,6 +21,7 @@ from contracts.task.data import Data
 from contracts.task.defaults import DraftSettings, get_setting
 from contracts.validation.statistics import MetricSums
 from tier_local.common.errors import InvalidInputError, is_out_of_memory, redact_error
+from tier_local.learning.data.disclosure import MIN_PATIENTS
 from tier_local.learning.data.layout import Layout
 from tier_local.learning.data.records import InvalidRecordError, Message, Record
 from tier_local.learning.data.row_files import RowFile
@@ -194,6 +195,7 @@ class DraftRequest:
         subgroups: The user's entries of `data.subgroups`. An empty one gets the sample's categories.
         earlier_task: The task whose model is continued, if it is known.
         delta: The δ of a private task, if the user has chosen it.
+        is_invented: Whether the user has stated that the rows describe nobody.
     """
 
     settings: DraftSettings
@@ -210,6 +212,12 @@ class DraftRequest:
     subgroups: Mapping[str, dict[str, Any]] = field(default_factory=dict)
     earlier_task: TaskSpec | None = None
     delta: float | None = None
+    is_invented: bool = False
+
+    @property
+    def copies(self) -> int:
+        """The number of patients for whom each patient of the sample stands under the disclosure rule."""
+        return MIN_PATIENTS if self.is_invented else 1
 
     @property
     def sites(self) -> int:

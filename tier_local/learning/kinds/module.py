@@ -559,7 +559,8 @@ class Drafter:
         if request.settings.get("plugin"):
             # Its code has seen the rows since, and may have changed the options.
             sample.refuse_rare_values(trial.options, chosen=sample.section.get("options"))
-        for reason, count in (sample.rejected + Counter(trial.rejected)).most_common():
+        tried = Counter({reason: count // request.copies for reason, count in trial.rejected.items()})
+        for reason, count in (sample.rejected + tried).most_common():
             request.warn(f"at least {count} record(s) would be rejected: {sanitize_line(reason)}")
         return trial.apply(sampled) | {
             "patients": sample.patients,

@@ -8,7 +8,7 @@ import json
 import random
 import re
 from collections import Counter, defaultdict
-from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence, Set
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
 from functools import partial
 from itertools import chain, islice
@@ -21,7 +21,7 @@ from contracts.task.data import ModuleData
 from contracts.task.defaults import get_setting
 from contracts.task.dictionary import MAX_GROUPS
 from contracts.task.tags import get_tags
-from tier_local.common.errors import InputErrors, InvalidInputError
+from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.cells import (
     MISSING_CATEGORIES,
     are_whole_numbers,
@@ -54,7 +54,8 @@ from tier_local.learning.data.identifier_columns import (
     require_known_patients,
 )
 from tier_local.learning.data.image_scale import IMAGE_KINDS, propose_scale
-from tier_local.learning.data.layout import SITE_COLUMNS, Header, Layout
+from tier_local.learning.data.invented import propose_invented_dictionary
+from tier_local.learning.data.layout import SITE_COLUMNS, Header
 from tier_local.learning.data.records import InvalidRecordError
 from tier_local.learning.data.row_files import RowFile
 from tier_local.learning.data.tables import PooledTable
@@ -63,8 +64,9 @@ from tier_local.learning.data.unfit_inputs import Objection, find_unfit_inputs, 
 from tier_local.learning.kinds.base import DraftRequest
 from tier_local.learning.kinds.features import round_shares
 from tier_local.learning.kinds.fields import TARGET_ROLES, FieldLayout
+from tier_local.learning.kinds.sample_columns import explain_names, select_columns
 
-_SAMPLE_RECORDS = 2000
+_SAMPLE_RECORDS, _INVENTED_RECORDS = 2000, 400
 _SAMPLE_BYTES = 1 << 28
 """Limits a sample of large records, such as radiographs, to fewer."""
 _MAX_READINGS = 1000
@@ -86,7 +88,6 @@ _NEGATIVE_LABELS = {
     )
 }
 _ELEMENT = re.compile(r"\.[0-9]+$")
-_KEY = re.compile(r"(^|(?<!concept)[ _])id$", re.IGNORECASE)
 
 
 class Sample:
@@ -101,7 +102,7 @@ class Sample:
     Attributes:
         section: The draft's `data` section, with the columns, their dictionary and any labels.
         columns: The user's column names that the draft remembers.
-        rows: The sampled records, with the values of the dictionary.
+        rows: The sampled records, with the values of the dictionary. Invented ones are repeated.
         records: The number of all usable records, as `sum_records` limits it.
         patients: The number of their patients.
         rejected: The number of unusable records, by reason.
@@ -118,7 +119,7 @@ class Sample:
         named, header = request.columns, Header(request.files[0])
         self.columns = {role: name for role, name in named.items() if role not in ("inputs", *TARGET_ROLES)}
         self.section = dict(request.settings["data"])
-        self.section |= _select_columns(header, request, inputs, targets)
+        self.section |= select_columns(header, request, inputs, targets)
         if get_tags(self.section["kind"]).has_censoring:
             self.columns.pop("event", None)
         self.rejected, self._labels, self._whole_labels = Counter[str](), Tally[str](), Tally[str]()
@@ -130,17 +131,18 @@ class Sample:
         self._doubts, self._has_labels = Doubts(), has_labels
         self._withheld: dict[str, str] = {}
 
-        self._leave_out(_explain_names(header, self.section["inputs"], self._chosen), request.warn)
+        self._leave_out(explain_names(header, self.section["inputs"], self._chosen), request.warn)
         layouts = self._detect_layouts(request)
         if has_readings := all(each.has_readings for each in layouts.values()):
             # Before readings are averaged, which would blend a missing code with real values.
             names = [name for name in self._list_described(request, inputs) if name not in self._withheld]
-            self._describe(request, _collect_readings(layouts, names))
+            readings = _collect_readings(layouts, names)
+            self._describe(request, {name: [*each] * request.copies for name, each in readings.items()})
         constant = self._read(request, layouts)
         if inputs is None:
             names = [name for name in self.section["inputs"] if name not in self._withheld]
             cells = {name: [row[name] for row in self.rows] for name in names}
-            self._leave_out(find_identifying_columns(cells, constant), request.warn)
+            self._leave_out(_find_identifying(cells, constant, request.copies), request.warn)
         if has_labels:
             self._choose_labels()
         if not has_readings:
@@ -228,7 +230,7 @@ class Sample:
             self.section | {"dictionary": {name: known[name] for name in columns if name in known}}
         )
         generator, kept = random.Random(0), dict[Hashable, tuple[float, dict[str, Any], str | None]]()
-        limit = _SAMPLE_RECORDS
+        limit = _INVENTED_RECORDS if request.is_invented else _SAMPLE_RECORDS
         records, constant, check = Counter[Hashable](), set(data.inputs), DictionaryCheck(data, {})
         rows = ((file, row) for file, layout in layouts.items() for row in check.read(file, layout))
         for file, row in rows:
@@ -239,9 +241,9 @@ class Sample:
                     fields[data.target] = parse_code(data.target, fields[data.target])
                 if not has_value(fields[data.target]):
                     raise InvalidRecordError(data.target, "missing")
-                if self._has_labels:
-                    self._labels.add(fields[data.target], patient)
-                    self._whole_labels.add(fields[data.target].removesuffix(".0"), patient)
+                for copy in range(request.copies if self._has_labels else 0):
+                    self._labels.add(fields[data.target], (patient, copy))
+                    self._whole_labels.add(fields[data.target].removesuffix(".0"), (patient, copy))
             except InvalidRecordError as error:
                 self.rejected[str(error)] += 1
                 continue
@@ -252,14 +254,14 @@ class Sample:
             if (key := generator.random()) < lowest:
                 kept[patient] = key, fields, file.sites[row.number] if isinstance(file, PooledTable) else None
             size_bytes = sum(len(each) for each in fields.values() if isinstance(each, str))
-            limit = min(limit, max(3 * MIN_PATIENTS, _SAMPLE_BYTES // (size_bytes + 1)))
+            limit = min(limit, max(3 * MIN_PATIENTS, _SAMPLE_BYTES // (request.copies * size_bytes + 1)))
             if len(kept) > 2 * limit:
                 kept = dict(sorted(kept.items(), key=lambda item: item[1][0])[:limit])
         if data.event and (contradictions := check.review()[0]):
             raise InvalidInputError(contradictions[0])
-        require_enough_patients(len(records), self.rejected)
-        self.rows = [fields for _, fields, _ in kept.values()]
-        self._sites = [site for *_, site in kept.values() if site]
+        require_enough_patients(len(records) * request.copies, self.rejected)
+        self.rows = [dict(fields) for _ in range(request.copies) for _, fields, _ in kept.values()]
+        self._sites = [site for *_, site in kept.values() if site] * request.copies
         self.records, self.patients = sum_records(records), len(records)
         return constant if records.total() >= 2 * len(records) else set()
 
@@ -309,7 +311,8 @@ class Sample:
             # A script expects the values of its own files.
             for name in cells:
                 given[name] = {"missingValues": [], "constraints": {}} | given.get(name, {})
-        entries = propose_dictionary(cells, given, self._doubts, targets=[target])
+        propose = propose_invented_dictionary if request.is_invented else propose_dictionary
+        entries = propose(cells, given, self._doubts, targets=[target])
         entries |= {name: {"type": "string"} | given[name] for name in given if name in skipped}
         if entries:
             self.section["dictionary"] = entries
@@ -355,7 +358,8 @@ class Sample:
             if is_site_name(name) and name != restored
         }
         sites = self._sites or max(named.values(), key=lambda each: len(set(each)), default=[])
-        found = find_unfit_inputs(parse_data(self.section), self.rows, sites)
+        # In invented rows, an input predicts the outcome perfectly by accident or by design.
+        found = {} if request.is_invented else find_unfit_inputs(parse_data(self.section), self.rows, sites)
         found |= dict.fromkeys(named, Objection("names the hospital or its country"))
         dropped = {name for name, each in found.items() if each.is_decisive and name not in self._chosen}
         if request.has_own_trainer or len(dropped) == len(inputs):
@@ -396,6 +400,16 @@ def parse_data(section: Mapping[str, Any]) -> ModuleData:
         return ModuleData.model_validate_json(json.dumps(section, default=str))
     except ValidationError as error:
         raise InvalidInputError(describe_validation_error(error, "the columns")) from None
+
+
+def _find_identifying(cells: Mapping[str, Sequence[Any]], constant: set[str], copies: int) -> dict[str, str]:
+    """Return the columns that identify patients. Repeating rows would hide that all have another value."""
+    found = find_identifying_columns(cells, constant)
+    if copies > 1:
+        once = {name: own[: len(own) // copies] for name, own in cells.items()}
+        varied = {name: own for name, own in once.items() if len(set(map(str, own))) >= 3 * MIN_PATIENTS}
+        found |= find_identifying_columns(varied, constant)
+    return found
 
 
 def _list_texts(cell: Any) -> list[str]:
@@ -448,92 +462,6 @@ def _collect_readings(layouts: Mapping[RowFile, FieldLayout], names: Sequence[st
                         own = cells[name].setdefault(patient, [])
                         own += _list_texts(fields[name])[: _MAX_READINGS - len(own)]
     return {name: list(each.values()) for name, each in cells.items()}
-
-
-def _select_columns(
-    header: Header, request: DraftRequest, inputs: Sequence[str] | None, targets: Sequence[str]
-) -> dict[str, Any]:
-    """Return a new task's `inputs`, `target` and any `event`, by the user's names or `DraftDefaults`.
-
-    Raises:
-        InvalidInputError: Columns are missing. The error names them all.
-    """
-    named, kind = request.columns, request.settings["data"]["kind"]
-    errors, outcomes = InputErrors(), dict[str, str]()
-    with errors.collect():
-        outcomes["target"] = _find_target(header, named, targets)
-    if get_tags(kind).has_censoring:
-        with errors.collect():
-            outcomes["event"] = _find_event(header, named.get("event", "event"))
-    with errors.collect():
-        chosen = _find_inputs(header, named, inputs, outcomes.values())
-    # The layout finds the patients, also in DICOM files, but only once it has the other columns.
-    if errors and kind not in IMAGE_KINDS and not (named.get("patient") or header.list_patient_columns()):
-        with errors.collect():
-            layouts = {request.files[0]: Layout({})}
-            require_known_patients(layouts, one_row_per_person=request.one_row_per_person)
-    errors.raise_if_any()
-    if inputs is None:
-        chosen = [column for name in chosen for column in _expand_vector(header, name)]
-    return {"inputs": chosen, **outcomes}
-
-
-def _find_inputs(
-    header: Header, named: Mapping[str, str], defaults: Sequence[str] | None, outcomes: Iterable[str]
-) -> list[str]:
-    if "inputs" in named:
-        return [name.strip() for name in named["inputs"].split(",")]
-    if defaults is None:
-        roles = {*outcomes, *(header.find([name]) for name in named.values())}
-        roles.update(() if "patient" in named else header.list_patient_columns()[:1])
-        return [name for name in header.names if name not in roles]
-    if (column := header.find(defaults)) is None and defaults:
-        raise InvalidInputError(
-            f"there is no column {' or '.join(defaults)} to read; name it with --column inputs=NAME"
-        )
-    return [column] if column else []
-
-
-def _find_target(header: Header, named: Mapping[str, str], targets: Sequence[str]) -> str:
-    if len(given := [named[role] for role in TARGET_ROLES if role in named]) > 1:
-        raise InvalidInputError("name the column to predict once: as the target or as the label")
-    if (target := header.find(given or targets)) is None:
-        wanted = " or ".join(given or targets)
-        raise InvalidInputError(f"there is no column {wanted} to predict; name it with --column target=NAME")
-    if reason := explain_identifier_name(target):
-        raise InvalidInputError(
-            f"the target {target!r} identifies people ({reason}); if it does not, rename it"
-        )
-    return target
-
-
-def _find_event(header: Header, name: str) -> str:
-    if (column := header.find([name])) is None:
-        raise InvalidInputError(
-            f"there is no column {name} that tells events from censoring; name it with --column event=NAME"
-        )
-    return column
-
-
-def _explain_names(header: Header, inputs: Sequence[str], chosen: set[str]) -> dict[str, str]:
-    """Return the inputs that are named like identifiers, which a chosen key such as `ward_id` is not."""
-    keys = {*header.list_patient_columns(), *filter(_KEY.search, inputs)} - chosen
-    reasons = {
-        name: explain_identifier_name(name) or ("named like an identifier" if name in keys else None)
-        for name in inputs
-    }
-    return {name: reason for name, reason in reasons.items() if reason}
-
-
-def _expand_vector(header: Header, name: str) -> list[str]:
-    """Return one column for each element if the column holds lists of numbers of one length."""
-    cells = [parse_cell(row.get(name)) for row in header.rows]
-    lengths = {len(cell) if isinstance(cell, list) else 0 for cell in cells if cell is not None}
-    return (
-        [f"{name}.{index}" for index in range(max(lengths))]
-        if len(lengths) == 1 and 0 not in lengths
-        else [name]
-    )
 
 
 def _select_labels(tally: Tally[str], target: str, doubts: Doubts) -> dict[str, Any]:

@@ -9,14 +9,13 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, get_args
 
-from pydantic import BaseModel, PositiveInt, ValidationError
 from rich.filesize import decimal
 
 from contracts.adapter.manifest import Manifest, Tensors
 from contracts.errors import ProtocolError
 from contracts.protocol.messages import MAX_PROPOSERS
 from contracts.protocol.terms import DEFAULT_ROUNDS
-from contracts.sanitize import describe_validation_error, sanitize_line
+from contracts.sanitize import sanitize_line
 from contracts.task import TaskSpec
 from contracts.task.adapter import Ia3, Lora
 from contracts.task.base_model import Precision
@@ -31,7 +30,6 @@ from contracts.task.defaults import (
     merge_settings,
 )
 from contracts.task.draft import WAIVER_NOTICE, Draft
-from contracts.task.privacy import TargetDelta, TargetEpsilon
 from contracts.task.probes import NO_SCORES_NOTICE
 from contracts.task.proposal import get_proposal_format
 from contracts.task.spec import PLACEHOLDER_NAME
@@ -49,10 +47,9 @@ from tier_local.extras.flockit import FlockitConfig
 from tier_local.learning.data.cells import match_label, parse_category
 from tier_local.learning.data.disclosure import require_small_delta
 from tier_local.learning.data.identifiers import count_identifiers
-from tier_local.learning.data.layout import SITE_COLUMNS, Header
+from tier_local.learning.data.layout import Header
 from tier_local.learning.data.mapping import KEEPS_ANY_SHARE, TomlSource, load_tables
-from tier_local.learning.data.row_files import RowFile
-from tier_local.learning.data.tables import DataSource, PooledTable, open_tables
+from tier_local.learning.data.tables import DataSource, open_tables
 from tier_local.learning.kinds.base import DraftRequest
 from tier_local.learning.kinds.fields import TARGET_ROLES
 from tier_local.learning.kinds.registry import DEFAULT_KIND, import_kind, load_drafter
@@ -64,12 +61,19 @@ from tier_local.learning.plugins.authoring import build_wheel
 from tier_local.learning.plugins.scripts import SCRIPT_TRAINER
 from tier_local.learning.plugins.store import Plugin, install_plugin, read_wheel
 from tier_local.learning.tasks.check import survey_data
+from tier_local.learning.tasks.draft_options import (
+    choose_epsilon,
+    name_columns,
+    parse_subgroups,
+    require_valid_numbers,
+    separate_sites,
+)
 from tier_local.learning.tasks.probes import store_probes
 from tier_local.learning.tasks.task import Task
 from tier_local.learning.training.saved_adapter import SavedAdapter
 from tier_local.privacy.accounting import approximate_vote_noise
 
-DEFAULT_EPSILON = 8.0
+INVENTED_HOSPITAL_SIZE = 2000
 _PLAIN_POSITIVES = {("0", "1"), ("no", "yes"), ("n", "y"), ("false", "true"), ("negative", "positive")}
 _OPT_OUT = "pass --no-private (in Python, private=False), which each hospital must allow with a waiver"
 _PROBES_REMEDY = "Pass public or synthetic ones with --probes, or --public-sample if this sample is such."
@@ -94,6 +98,7 @@ def draft(
     positive_label: str | int | None = None,
     subgroups: Mapping[str, Sequence[float] | Sequence[str] | None] | Sequence[str] = (),
     one_row_per_person: bool = False,
+    invented: bool = False,
     private: bool | None = None,
     epsilon: float | None = None,
     delta: float | None = None,
@@ -135,6 +140,8 @@ def draft(
         subgroups: The columns by which a validation divides the patients, each with its cut points, its
             categories, or None for those of the sample: `{"age": [65, 80], "sex": None}`.
         one_row_per_person: States that no person has two rows, for data without a patient column.
+        invented: States that `data` describes no real person. Five rows then suffice, any of their values
+            may be copied, and `hospital_size` is 2,000 whatever their number.
         private: Whether to train with differential privacy. Default: yes. Without it, each hospital has
             to waive differential privacy for its data set.
         epsilon: Its ε, per patient; per record without a patient column. Implies `private`. Default: 8.
@@ -186,7 +193,7 @@ def draft(
         raise InvalidInputError("--system needs a causal language model, and --precision a base model")
     if precision not in (None, *get_args(Precision)):
         raise InvalidInputError(f"precision must be one of {', '.join(get_args(Precision))}")
-    entries, groups = load_tables(dictionary, "the dictionary"), _parse_subgroups(subgroups)
+    entries, groups = load_tables(dictionary, "the dictionary"), parse_subgroups(subgroups)
     config, has_model = FlockitConfig.read(Path(flockit)) if flockit else None, bool(model)
     if config is not None:
         model = model or config.name_model()
@@ -201,8 +208,8 @@ def draft(
                 raise InvalidInputError("--start-from supplies the dictionary, so omit --dictionary")
             entries, groups = layout.get("dictionary", {}), _get_subgroups(start) | groups
     is_default = private is None and epsilon is None
-    _require_valid_numbers(rounds, epsilon, delta)
-    epsilon = _choose_epsilon(private, epsilon, delta)
+    require_valid_numbers(rounds, epsilon, delta)
+    epsilon = choose_epsilon(private, epsilon, delta)
     if epsilon and model and not (kind or blocks or config):
         # Noise would drown the gradients of a larger adapter.
         freeze_a |= start is None or (isinstance(start.settings, Lora) and start.settings.freeze_a)
@@ -229,8 +236,8 @@ def draft(
         raise InvalidInputError("draft has no keyword site; pass site_column, as to simulate")
     if site_column is not None:
         roles["site"] = site_column
-    cache, named = Path(model_cache), _name_columns({**(columns or {}), **roles})
-    files, site = _separate_sites(open_tables(data), named.pop("site", None), named, warn)
+    cache, named = Path(model_cache), name_columns({**(columns or {}), **roles})
+    files, site = separate_sites(open_tables(data), named.pop("site", None), named, warn)
     probe_files = None if probes is None else open_tables(probes)
     installed = _install(Path(plugin), cache, warn) if plugin else None
     packaged = None
@@ -274,6 +281,7 @@ def draft(
         subgroups=groups,
         earlier_task=start.task if start else None,
         delta=delta,
+        is_invented=invented,
     )
     with as_invalid_input(ProtocolError):
         if installed:
@@ -294,7 +302,7 @@ def draft(
         suggest = load_drafter(kind or DEFAULT_KIND, folder, installed)
         settings = merge_settings(settings, suggest(replace(request, settings=settings, model_folder=folder)))
         patients = settings.pop("patients", settings["hospital_size"])
-        settings["hospital_size"] = _divide_among_sites(settings["hospital_size"], request)
+        settings["hospital_size"] = _choose_hospital_size(settings["hospital_size"], request)
         if start is not None:
             settings = _continue_from(start, settings, warn, freeze_a=freeze_a)
         if positive_label is not None or not (start and start.task):
@@ -321,46 +329,13 @@ def draft(
     if probes is not None or public_sample:
         task = add_probes(task, data if probe_files is None else probe_files, warn)
     task = _plan_transfers(task, folder, warn)
-    task = _plan_validation(task, patients, request.sites, warn)
+    task = _plan_validation(task, None if invented else patients, request.sites, warn)
+    if invented:
+        warn(
+            f"invented rows show no hospital's size, so hospital_size is {INVENTED_HOSPITAL_SIZE}; correct it"
+        )
     _report(task, warn)
     return task
-
-
-class _Numbers(BaseModel):
-    rounds: PositiveInt
-    epsilon: TargetEpsilon | None
-    delta: TargetDelta | None
-
-
-def _require_valid_numbers(rounds: int, epsilon: float | None, delta: float | None) -> None:
-    """Check these before the base model's download, and not only with the finished spec."""
-    try:
-        _Numbers(rounds=rounds, epsilon=epsilon, delta=delta)
-    except ValidationError as error:
-        raise InvalidInputError(describe_validation_error(error)) from error
-
-
-def _choose_epsilon(private: bool | None, epsilon: float | None, delta: float | None) -> float | None:
-    """Return the task's ε; None if it has no differential privacy."""
-    if private is False and (epsilon, delta) != (None, None):
-        raise InvalidInputError("--no-private conflicts with --epsilon and --delta; omit one or the other")
-    return DEFAULT_EPSILON if epsilon is None and private is not False else epsilon
-
-
-def _parse_subgroups(
-    given: Mapping[str, Sequence[object] | None] | Sequence[str],
-) -> dict[str, dict[str, Any]]:
-    """Return entries of `data.subgroups`: numbers are cut points, and texts are categories."""
-    if not isinstance(given, Mapping):
-        return {name: {} for name in ([given] if isinstance(given, str) else given)}
-    entries: dict[str, dict[str, Any]] = {}
-    for name, groups in given.items():
-        if not isinstance(groups, list | tuple | None):
-            raise InvalidInputError(f"subgroups: {name!r} needs a list of cut points or categories, or None")
-        entries[name] = (
-            {"categories" if isinstance(groups[0], str) else "cuts": list(groups)} if groups else {}
-        )
-    return entries
 
 
 def _order_labels(
@@ -491,10 +466,12 @@ def _plan_transfers(task: Task, model_folder: Path | None, warn: Callable[[str],
     return task
 
 
-def _plan_validation(task: Task, patients: int, sites: int, warn: Callable[[str], None]) -> Task:
-    """Choose the test share, and show what a study of the sample's patients could report."""
+def _plan_validation(task: Task, patients: int | None, sites: int, warn: Callable[[str], None]) -> Task:
+    """Choose the test share, and show what a study of the sample's patients, if real, could report."""
     spec = Draft.parse(task.settings).add_noise(approximate_vote_noise).to_spec()
     hospitals = sites or DEFAULT_NETWORKS * (MIN_MASKING_SITES if spec.training.secure_aggregation else 1)
+    subject = "this sample" if patients else "the expected patients"
+    patients = patients or hospitals * task.settings["hospital_size"]
     # Fine-tuning needs its patients more. And a model that is continued has been trained on the others.
     if spec.is_from_scratch and not task.has_outside_start:
         share = choose_test_share(spec, patients, hospitals)
@@ -505,7 +482,7 @@ def _plan_validation(task: Task, patients: int, sites: int, warn: Callable[[str]
     level = "" if estimate_precision(spec, tested, hospitals).is_within(PLANNED_WIDTH) else "warning: "
     movable = 0 if "start_from" in task.settings else patients
     warn(
-        f"{level}a validation on {share:.0%} of this sample, at {hospitals} hospital(s), would have "
+        f"{level}a validation on {share:.0%} of {subject}, at {hospitals} hospital(s), would have "
         + describe_precision(spec, tested, hospitals, movable)
     )
     return task
@@ -545,40 +522,15 @@ def _report(task: Task, warn: Callable[[str], None]) -> None:
         warn(_PRIVATE_LORA_COST)
 
 
-def _name_columns(given: Mapping[str, object]) -> dict[str, str]:
-    named = {}
-    for role, names in given.items():
-        if not (isinstance(names, Sequence) and all(isinstance(name, str) for name in names)):
-            raise InvalidInputError(f"{role}: expected a column's name; change settings with Task.update")
-        named[role] = names if isinstance(names, str) else ",".join(names)
-    return named
-
-
-def _separate_sites(
-    files: list[RowFile], site: str | None, named: Mapping[str, str], warn: Callable[[str], None]
-) -> tuple[list[RowFile], str | None]:
-    """Return the files without their site column, and its name, which is guessed if `site` is None."""
-    header = Header(files[0])
-    if site is None:
-        taken = {header.find([name.strip()]) for names in named.values() for name in names.split(",")}
-        if site := header.find(name for name in SITE_COLUMNS if header.find([name]) not in taken):
-            warn(
-                f"{site!r} is taken for the site column, so the model does not read it; "
-                'to undo, pass --column site= (in Python, site_column="")'
-            )
-    elif site and not header.find([site]):
-        raise InvalidInputError(f"{files[0].path} has no site column {site!r} (site_column)")
-    return (PooledTable.separate_sites(files, site, named), site) if site else (files, None)
-
-
 def _install(plugin: Path, cache: Path, progress: Callable[[str], None]) -> Plugin:
     with tempfile.TemporaryDirectory() as scratch:
         wheel = build_wheel(plugin, Path(scratch)) if plugin.is_dir() else plugin
         return install_plugin(read_wheel(wheel), cache, progress)
 
 
-def _divide_among_sites(count: int, request: DraftRequest) -> int:
-    return max(1, count // max(1, request.sites))
+def _choose_hospital_size(count: int, request: DraftRequest) -> int:
+    """Return the size of a typical hospital, given that of the whole sample."""
+    return INVENTED_HOSPITAL_SIZE if request.is_invented else max(1, count // max(1, request.sites))
 
 
 def _add_privacy(
@@ -589,7 +541,7 @@ def _add_privacy(
     units, unit, contradictions = survey_data(kind, request.files, task.columns)
     for each in contradictions:
         request.warn(f"warning: registration would refuse this data: {each}")
-    require_small_delta(request.delta, size := _divide_among_sites(units, request), unit)
+    require_small_delta(request.delta, size := _choose_hospital_size(units, request), unit)
     changes = {
         "hospital_size": size,
         "privacy": {"epsilon": epsilon, "delta": request.delta, "unit": unit},

@@ -193,20 +193,24 @@ def average_scores(scores: Sequence[Mapping[str, float]], names: Iterable[str]) 
     return means
 
 
-def propose_schema(values: Sequence[tuple[Any, Hashable]], depth: int = 0) -> dict[str, Any]:
+def propose_schema(
+    values: Sequence[tuple[Any, Hashable]], depth: int = 0, *, is_lenient: bool = False
+) -> dict[str, Any]:
     """Return a JSON Schema for values, each with its patient. It copies keys and types, but no value.
 
     A key, a type and a key's absence each count only if enough patients share it. A key counts only where it
-    has a value, because a table gives every row the keys of all others.
+    has a value, because a table gives every row the keys of all others. If `is_lenient`, any key may be
+    absent or null, because a few invented rows do not show which can.
     """
     types = Tally((_TYPES.get(type(value), "null"), patient) for value, patient in values).find_shared()
     # Alone, it would refuse the values, which are too few or too varied to name their type.
     types = set() if types == {"null"} else types
+    types |= {"null"} if types and depth and is_lenient else set()
     schema: dict[str, Any] = {"type": min(types) if len(types) == 1 else sorted(types)} if types else {}
     if depth == _MAX_PROPOSED_DEPTH:
         return schema
     items = [(item, patient) for value, patient in values if isinstance(value, list) for item in value]
-    if "array" in types and (item_schema := propose_schema(items, depth + 1)):
+    if "array" in types and (item_schema := propose_schema(items, depth + 1, is_lenient=is_lenient)):
         schema["items"] = item_schema
     objects = [(value, patient) for value, patient in values if isinstance(value, dict)]
     by_key = defaultdict[str, list[tuple[Any, Hashable]]](list)
@@ -216,8 +220,10 @@ def propose_schema(values: Sequence[tuple[Any, Hashable]], depth: int = 0) -> di
     filled = Tally((key, patient) for key in by_key for part, patient in by_key[key] if part is not None)
     if keys := sorted(filled.find_shared()):
         absent = Tally((key, patient) for value, patient in objects for key in keys if key not in value)
-        schema["properties"] = {key: propose_schema(by_key[key], depth + 1) for key in keys}
-        schema["required"] = sorted(set(keys) - absent.find_shared())
+        schema["properties"] = {
+            key: propose_schema(by_key[key], depth + 1, is_lenient=is_lenient) for key in keys
+        }
+        schema["required"] = [] if is_lenient else sorted(set(keys) - absent.find_shared())
     return schema
 
 

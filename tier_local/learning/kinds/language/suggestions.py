@@ -9,6 +9,7 @@ import re
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterator, Mapping
 from dataclasses import dataclass, field
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -99,6 +100,9 @@ _ANY_CHAT = ChatData(kind="chat", max_tokens=_UNLIMITED_TOKENS)
 class _DatasetStats:
     """Counts over a dataset, used to choose between a chat and a classification task."""
 
+    copies: int = 1
+    """As in `DraftRequest`. Every count below includes them."""
+    has_label_column: bool = False
     records: Counter[Hashable] = field(default_factory=Counter)
     """By patient."""
     options: int = 0
@@ -161,6 +165,10 @@ class _DatasetStats:
         if self.multi_turn or not is_system_shared or len(self.system) > _MAX_SYSTEM_CHARACTERS:
             return None
         counts = merge_spellings(self.completions.count_rows())
+        recurring = sum(count for count in counts.values() if count > self.copies)
+        if not (self.has_label_column or self.options or 2 * recurring > counts.total()):
+            # Each invented completion has enough copies, so only the rows themselves tell labels from text.
+            return None
         return _select_names(self.completions.find_shared(), counts, counts.total())
 
     @property
@@ -208,11 +216,11 @@ def require_data(request: DraftRequest) -> None:
     """Raise `InvalidInputError` with all faults of the files and the options that need no base model."""
     layouts, errors = _detect_layouts(request)
     options = dict(request.settings["data"].get("options", {}))
-    stats, rejected = _count_records(layouts)
+    stats, rejected = _count_records(layouts, request)
     if layouts:
         with errors.collect():
             require_enough_patients(len(stats.records), rejected)
-    if request.is_private:
+    if request.is_private and not request.is_invented:
         with errors.collect():
             unit: PrivacyUnit = "patient" if "patient" in stats.roles else "record"
             require_small_delta(request.delta, len(stats.records) // max(1, request.sites), unit)
@@ -236,7 +244,7 @@ def _require_system_is_used(stats: _DatasetStats, warn: Callable[[str], None]) -
     if not counts[""]:
         raise InvalidInputError("the records have a system message of their own, so omit --system")
     if own := counts.total() - counts[""]:
-        warn(f"{own} of {counts.total()} records keep their own system message instead of --system")
+        warn(f"{own / counts.total():.0%} of the records keep their own system message instead of --system")
 
 
 def _detect_layouts(request: DraftRequest) -> tuple[dict[RowFile, ConversationLayout], InputErrors]:
@@ -292,16 +300,19 @@ def _warn_of_unusable_template(
 
 
 def _count_records(
-    layouts: Mapping[RowFile, ConversationLayout], extraction: Extraction | None = None
+    layouts: Mapping[RowFile, ConversationLayout], request: DraftRequest, extraction: Extraction | None = None
 ) -> tuple[_DatasetStats, Counter[str]]:
     """Return the counts over the rows that can be parsed, and the number of the others by reason."""
     roles = frozenset(role for layout in layouts.values() for role in layout.columns)
-    stats, rejected = _DatasetStats(roles=roles), Counter[str]()
+    targets = {name.casefold() for each in layouts.values() for name in each.columns.get("completion", ())}
+    has_label_column = "label" in request.columns or "label" in targets
+    stats, rejected = _DatasetStats(request.copies, has_label_column, roles=roles), Counter[str]()
     for number, conversation in enumerate(_conversations(layouts, rejected, extraction)):
-        stats.add(conversation, conversation.patient or number)
+        for copy in range(request.copies):
+            stats.add(conversation, (conversation.patient or number, copy))
     if stats.is_extraction and extraction is None:
         # Under a schema, a null is a completion too.
-        return _count_records(layouts, ANY_JSON)
+        return _count_records(layouts, request, ANY_JSON)
     return stats, rejected
 
 
@@ -309,7 +320,7 @@ def _fit_records(request: DraftRequest, model: Path) -> DraftSettings:
     tokenizer = load_tokenizer(model)
     layouts, errors = _detect_layouts(request)
     errors.raise_if_any()
-    stats, rejected = _count_records(layouts)
+    stats, rejected = _count_records(layouts, request)
     require_enough_patients(len(stats.records), rejected)
     options = dict(request.settings["data"].get("options", {}))
     image = _propose_images(stats, options, model, request.warn) if "image" in stats.roles else None
@@ -341,7 +352,10 @@ def _fit_records(request: DraftRequest, model: Path) -> DraftSettings:
         section["prompt"] = data.prompt
         if len(set(map(normalize_label, data.labels))) < len(data.labels):
             request.warn("some labels differ only in case; merge any that mean the same, in the prompt too")
-    elif not stats.is_extraction and 1 < len(stats.completions.count_patients()) <= stats.records.total() / 3:
+    elif (
+        not stats.is_extraction
+        and 1 < len(stats.completions.count_patients()) <= stats.records.total() / stats.copies / 3
+    ):
         request.warn(
             "the completions recur, but this is no classification task: that needs single exchanges with one "
             f"system prompt, and labels that {MIN_PATIENTS} patients share and that hold no identifier"
@@ -376,7 +390,7 @@ def _review_json(stats: _DatasetStats, data: LanguageData) -> Iterator[str]:
     """Yield warnings about JSON completions that may not be learnt as the user expects."""
     if stats.fenced:
         yield (
-            f"{stats.fenced} completion(s) are in a Markdown code block, so they do not count as JSON; "
+            f"{stats.fenced // stats.copies} completion(s) are in a Markdown code block, so they do not count as JSON; "
             "remove the backticks"
         )
     if (schema := get_json_schema(data)) is None:
@@ -388,7 +402,7 @@ def _review_json(stats: _DatasetStats, data: LanguageData) -> Iterator[str]:
             )
     elif stats.nulls and Extraction(schema).allows_null:
         yield (
-            f"{len(stats.nulls)} completion(s) are learnt as null; if they are only missing, remove "
+            f"{len(stats.nulls) // stats.copies} completion(s) are learnt as null; if they are only missing, remove "
             '"null" from the type in data.json_schema'
         )
     if count := count_null_keys(stats.structured):
@@ -432,7 +446,10 @@ def _sample_records(
     longest, rejected, used = dict[Hashable, tuple[int, int]](), Counter[str](), Tally[int]()
     examples, inspections = [], []
     extraction = None if (schema := get_json_schema(data)) is None else Extraction(schema)
-    stride, added = stats.records.total() // _SAMPLE_RECORDS + 1, set(encoder.tokenizer.added_tokens_decoder)
+    stride, added = (
+        stats.records.total() // stats.copies // _SAMPLE_RECORDS + 1,
+        set(encoder.tokenizer.added_tokens_decoder),
+    )
     for number, conversation in enumerate(_conversations(layouts, rejected, extraction)):
         patient = conversation.patient or number
         # One patient's many records must not crowd the others out of the sample.
@@ -448,12 +465,10 @@ def _sample_records(
         inspections.append(encoder.inspect(record, example))
         prompt_length = int(example.loss_mask.argmax()) if example.loss_mask.any() else example.length
         longest[patient] = max(longest.get(patient, (0, 0)), (encoder.count_tokens(example), prompt_length))
-        for token in added.intersection(example.input_ids.tolist()):
-            used.add(token, patient)
-    require_enough_patients(len(longest), rejected)
-    return TokenizedSample(
-        encoder, examples, list(longest.values()), used.find_shared(), inspections, rejected
-    )
+        for token, copy in product(added.intersection(example.input_ids.tolist()), range(stats.copies)):
+            used.add(token, (patient, copy))
+    require_enough_patients(len(lengths := [*longest.values()] * stats.copies), rejected)
+    return TokenizedSample(encoder, examples, lengths, used.find_shared(), inspections, rejected)
 
 
 def _conversations(
@@ -495,7 +510,9 @@ def _build_data_spec(stats: _DatasetStats, system: str | None, image: ImageSetti
             ),
             reasoning=stats.reasoning > 0,
             multi_label="labels" in stats.roles,
-            json_schema=propose_schema([*stats.structured, *stats.nulls]) if stats.is_extraction else None,
+            json_schema=propose_schema([*stats.structured, *stats.nulls], is_lenient=stats.copies > 1)
+            if stats.is_extraction
+            else None,
         )
     hint, counts = "", merge_spellings(stats.completions.count_rows())
     if stats.options:
