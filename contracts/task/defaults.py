@@ -36,6 +36,8 @@ _SAMPLE_RATE, _MAX_BATCH_SIZE = 0.4, 4096
 _LANGUAGE_SAMPLE_RATE = 0.2
 """Half the time, for a sixth more noise."""
 _MIN_PRIVATE_STEPS = 10
+_REGRESSION_CLIP_NORM = 4.0
+"""Spares most errors. If every gradient is clipped, a model learns the median instead of the mean."""
 _LARGEST_HOSPITAL_FACTOR, _MIN_LARGEST_HOSPITAL = 40, 100_000
 """δ leaves room for a hospital of this size. At ε = 8, a tenth of a δ costs at most 9% more noise."""
 
@@ -254,7 +256,9 @@ def _recommend_for_private_scratch(given: DraftSettings) -> DraftSettings:
     median = {"rule": "geometric_median", "iterations": 8, "smoothing": 1e-6, "clip_to_median": True}
     is_median = get_setting(given, "aggregation.rule", median["rule"]) == median["rule"]
     predicts_risks = get_setting(given, "data.labels") or _get_tags(given).has_censoring
+    is_regression = _get_tags(given).is_tabular and not predicts_risks
     return {
+        "training": {"max_grad_norm": _REGRESSION_CLIP_NORM} if is_regression else {},
         "privacy": {"calibrated": True if predicts_risks else None},
         "aggregation": median if is_median else {},
     }

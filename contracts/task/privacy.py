@@ -64,7 +64,7 @@ class DifferentialPrivacy(SpecModel):
         calibrated: Keep a classifier's probabilities right. Without a base model or with a frozen
             A, it starts at the task's mix of labels. A patient's gradient gets the clip norm times the error
             of their prediction. Plain clipping shortens the gradients of rare labels most. This does not
-            affect ε. A survival model's error is its martingale residual.
+            affect ε. A survival model's error is its martingale residual, weighted by the survival.
     """
 
     unit: PrivacyUnit

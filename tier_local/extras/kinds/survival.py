@@ -99,6 +99,10 @@ class SurvivalModel(TabularModel):
         baseline_BK: Tensor = self.initial_K + self.baseline(torch.ones_like(log_ratios_B1))
         return baseline_BK + log_ratios_B1
 
+    def list_intercepts(self) -> list[Tensor]:
+        """Add the baseline."""
+        return [*super().list_intercepts(), self.baseline.weight]
+
 
 class _SurvivalCurve(nn.Module):
     def forward(self, log_hazards_BK: Tensor) -> Tensor:
@@ -114,7 +118,7 @@ class TabularSurvival(Tabular[SurvivalOptions]):
     @classmethod
     def calibrate(cls, data: ModuleData, rows: Sequence[Fields], model_folder: Path | None) -> Fields:
         """Also choose the intervals and their initial hazards, unless the options have them."""
-        features = super().calibrate(data, rows, model_folder)
+        features = {**super().calibrate(data, rows, model_folder), "intercept_rate_factor": 5.0}
         durations_N, events_N = _parse_outcomes(data, rows).T
         if "initial_hazards" in data.options:
             return features
@@ -144,9 +148,11 @@ class TabularSurvival(Tabular[SurvivalOptions]):
         return SurvivalModel(list(self._features.values()), self.options)
 
     def load_model(self, spec: TaskSpec, compute: ComputeOptions) -> ModuleModel:
-        """Also tell DP-SGD which weights are the baseline."""
+        """Also tell DP-SGD which weights are the baseline, and give it a residual that it need not clip."""
         model = super().load_model(spec, compute)
         model.baseline_hazards = model.adapter.module.get_parameter("baseline.weight")
+        if spec.is_calibrated:
+            model.training_loss = self._compute_weighted_loss
         return model
 
     def nll(self, outputs: Tensor, targets: Tensor) -> Tensor:
@@ -209,6 +215,20 @@ class TabularSurvival(Tabular[SurvivalOptions]):
         duration, event = example.target
         interval = np.count_nonzero(np.array(self.options.times, duration.dtype) <= duration)
         return [*super().assign_bins(example), int(event), int(interval)]
+
+    def _compute_weighted_loss(self, outputs: Tensor, targets: Tensor) -> Tensor:
+        """Return `nll`, but with a gradient that weights each moment by the predicted survival until then.
+
+        The martingale residual, event - cumulative hazard, has no lower limit. Clipping it discounts those
+        who outlive a high risk, which makes risks too high. Weighted as in the Peto-Prentice test, it is
+        event * survival - (1 - survival): between -1 and 1, and still 0 on average under the true hazards.
+        """
+        (exposures_BK, events_BK), fixed_BK = self._split_follow_up(targets), outputs.detach()
+        hazards_BK = exposures_BK * fixed_BK.exp()
+        ends_BK = torch.exp(-hazards_BK.cumsum(dim=1))
+        starts_BK = nn.functional.pad(ends_BK[:, :-1], (1, 0), value=1)
+        gradients_BK = -torch.expm1(-hazards_BK) * starts_BK - events_BK * ends_BK
+        return self.nll(fixed_BK, targets) + (gradients_BK * (outputs - fixed_BK)).sum(dim=1)
 
     def _describe_output(self) -> OnnxOutput:
         times = ", ".join(f"{time:.10g}" for time in self.options.times)

@@ -24,6 +24,7 @@ from contracts.task import TaskSpec
 from contracts.task.data import ModuleData, ShortName, get_label_shares, is_builtin_kind, predicts_risk
 from contracts.task.dictionary import MAX_CATEGORIES
 from contracts.task.tags import MAX_Z_SCORE
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError
 from tier_local.extras.kinds.table_export import (
     LinearPredictor,
@@ -82,6 +83,10 @@ class TabularOptions(SpecModel):
 
     hidden_sizes: HiddenSizes = (_HIDDEN_SIZE,)
     features: dict[str, Scale] = Field(default={})
+    intercept_rate_factor: Annotated[float, Field(ge=1, le=10)] | None = None
+    """The intercepts' learning rate, as a multiple of the task's. Adam moves a weight by about its rate per
+    step, so without this, a sample's mean or hazards stay in the model if the hospitals' are far away.
+    """
 
     @field_validator("features", mode="before")
     @classmethod
@@ -147,6 +152,10 @@ class TabularModel(nn.Module):
         return (
             outputs if isinstance(self._output, int) else self._output.mean + self._output.std * outputs[:, 0]
         )
+
+    def list_intercepts(self) -> list[Tensor]:
+        """Return the parameters that shift the outputs of all rows alike."""
+        return [self.mlp[-1].get_parameter("bias")]
 
     def split_weights(self) -> list[NDArray[np.float64]]:
         """Return the first layer's weights by column: for missing, then for its z-score or categories."""
@@ -223,6 +232,14 @@ class Tabular(ModuleKind[_OptionsT]):
     def assign_bins(self, example: ArrayExample) -> Sequence[int]:
         """Return the range or category of each of a row's values."""
         return list(map(_assign_bin, self._bins.values(), example.inputs.tolist()))
+
+    def load_model(self, spec: TaskSpec, compute: ComputeOptions) -> ModuleModel:
+        """Also give the intercepts their learning rate."""
+        model, factor = super().load_model(spec, compute), self.options.intercept_rate_factor
+        if factor and isinstance(module := model.adapter.module, TabularModel):
+            intercepts, parameters = set(module.list_intercepts()), model.adapter.parameters
+            model.rate_factors = {name: factor for name, each in parameters.items() if each in intercepts}
+        return model
 
     def list_per_example_layers(self, model: nn.Module) -> Sequence[nn.Module]:
         """Return the linear layers, except in a plugin's subclass, which might mix the rows of a batch."""
@@ -346,7 +363,8 @@ class TabularRegression(Tabular[RegressionOptions]):
         """Also set the loss scale to the error of predicting the mean."""
         target = Scale.fit(_parse_numbers([row[data.target] for row in rows]))
         features = super().calibrate(data, rows, model_folder)
-        return {**features, "target_mean": target.mean, "loss_scale": target.std}
+        scale = {"target_mean": target.mean, "loss_scale": target.std}
+        return {**features, **scale, "intercept_rate_factor": 10.0}
 
     def parse(self, fields: Fields) -> tuple[list[float], float]:
         """Return one number for each input column, and the target."""

@@ -607,8 +607,9 @@ class Drafter:
 
 
 class ModuleModel(TaskModel[ArrayExample]):
-    """The model of a `ModuleKind` on one device."""
+    """The model of a `ModuleKind` on one device. In `backward`, any `training_loss` replaces `nll`."""
 
+    training_loss: Callable[[Tensor, Tensor], Tensor] | None = None
     dtype = torch.float32
     shared_pass_rows = 32
 
@@ -643,7 +644,7 @@ class ModuleModel(TaskModel[ArrayExample]):
                 layer.train().dropout = 0.0
         for layer in self._batch_norms:
             layer.train(len(batch) > 1)
-        _, losses_B = self._forward(batch, self._kind.nll)
+        _, losses_B = self._forward(batch, self.training_loss or self._kind.nll)
         (losses_B * upload(weights_B, losses_B.device).to(losses_B)).sum().backward()  # type: ignore[no-untyped-call]
         return losses_B.detach().double()
 

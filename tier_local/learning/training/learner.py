@@ -6,7 +6,7 @@ import copy
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from itertools import chain, islice
+from itertools import chain, groupby, islice
 from typing import Any, Self
 
 import numpy as np
@@ -329,9 +329,11 @@ class Learner:
     ) -> TrainedAdapter:
         """Run the optimizer. `backward` takes a step's index in `steps`, and sets the gradients."""
         training, parameters = self._spec.training, self._adapter.parameters
+        # Consecutive, because a saved state relies on the parameters' order.
+        groups = groupby(parameters, lambda name: self.model.rate_factors.get(name, 1.0))
         # A private task's optimizer restarts often, so momentum would overweight the first steps' noise.
         optimizer = torch.optim.AdamW(
-            list(parameters.values()),
+            [{"params": [parameters[name] for name in names], "factor": factor} for factor, names in groups],
             lr=training.learning_rate,
             betas=(0.0 if self._spec.has_noisy_updates else 0.9, 0.999),
             eps=training.adam_epsilon,
@@ -358,7 +360,7 @@ class Learner:
         rates = compute_learning_rates(training, round_number, steps, earlier_steps)
         for index in range(len(losses), len(steps)):
             for group in optimizer.param_groups:
-                group["lr"] = rates[index]
+                group["lr"] = rates[index] * group["factor"]
             step = steps.start + index
             optimizer.zero_grad(set_to_none=True)
             loss_nats, tokens, diverged = backward(index, partial(progress, step, steps.total))

@@ -8,6 +8,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
+from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar
 
 import numpy as np
@@ -115,6 +116,7 @@ class TaskModel(ABC, Generic[ExampleT]):
         calibrated_bias: The logits' bias, if the task sets `privacy.calibrated`.
         is_calibrated_by_loss: Whether the task sets that, but the logits have no trained bias.
         baseline_hazards: The weights of a survival model whose gradient is no multiple of that bias's.
+        rate_factors: The multiple of the learning rate for some of the adapter's parameters, by name.
     """
 
     adapter: AttachedAdapter
@@ -125,6 +127,7 @@ class TaskModel(ABC, Generic[ExampleT]):
     calibrated_bias: torch.Tensor | None = None
     is_calibrated_by_loss: bool = False
     baseline_hazards: torch.Tensor | None = None
+    rate_factors: Mapping[str, float] = MappingProxyType({})
 
     @property
     def shared_passes(self) -> SharedPasses[ExampleT] | None:

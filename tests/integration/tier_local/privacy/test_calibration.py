@@ -79,14 +79,43 @@ def test_the_gradients_of_a_rare_and_a_common_label_cancel_at_the_right_risk(
     assert (total.norm() < 0.001) == is_calibrated
 
 
-def test_the_gradients_of_early_and_late_events_cancel_at_the_right_hazards() -> None:
-    options = {"times": [30, 60, 90], "initial_hazards": [0.01] * 3}
+@pytest.mark.parametrize("hazard", [0.01, 0.05])
+def test_the_gradients_of_early_and_late_events_cancel_at_the_right_hazards(hazard: float) -> None:
+    options = {"times": [30, 60, 90], "initial_hazards": [hazard] * 3}
     task = collegium.draft(rows := TABLES[SURVIVAL], kind=SURVIVAL, options=options)
-    quantiles = -100 * np.log((np.arange(len(rows)) + 0.5) / len(rows))
+    quantiles = -np.log((np.arange(len(rows)) + 0.5) / len(rows)) / hazard
     same = {"score": 0, "sex": "F", "event": 1}
     rows = [row | same | {"duration": days} for row, days in zip(rows, quantiles.tolist(), strict=True)]
     learner, examples = load(task, rows)
     assert sum_gradients(learner, [[each] for each in examples], clip_norm=1).norm() < 0.002 * len(rows)
+
+
+def make_outcomes(count: int, seed: int, scale: float) -> Rows:
+    """Return patients with exponential times, whose mean is `scale`. Follow-up ends at 1."""
+    random = np.random.default_rng(seed)
+    pairs = enumerate(zip(random.normal(size=count), random.exponential(scale, count), strict=True))
+    return [
+        {"patient_id": at, "score": score, "target": time, "duration": min(time, 1), "event": int(time < 1)}
+        for at, (score, time) in pairs
+    ]
+
+
+@pytest.mark.parametrize(
+    ("kind", "scale", "options"), [(SURVIVAL, 20, {"times": [0.5, 1]}), ("tabular-regression", 3, {})]
+)
+def test_the_hospital_decides_the_mean_prediction_and_not_the_sample(
+    kind: str, scale: float, options: dict[str, object]
+) -> None:
+    sample, rows = make_outcomes(300, 1, 1.4), make_outcomes(1000, 2, scale)
+    task = collegium.draft(sample, kind=kind, inputs=["score"], options=options)
+    task = task.update(data={"dictionary": None})
+    learner, examples = load(task, rows)
+    tensors, patients = learner.model.adapter.extract(), [[at] for at in range(len(examples))]
+    for number in range(1, task.terms.rounds + 1):
+        tensors = learner.train(tensors, examples, "", number, ignore, patients=patients).tensors
+    predicted = task.load_kind().predict(learner.model, tensors, examples, ignore)
+    observed = np.mean([row["event" if kind == SURVIVAL else "target"] for row in rows])
+    assert np.mean([each["prediction"] for each in predicted]) == pytest.approx(observed, rel=0.18)
 
 
 @pytest.mark.parametrize("scale", [1e-25, 0.1, 10, 1e10, 1e30])
