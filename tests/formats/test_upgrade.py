@@ -26,9 +26,12 @@ from tests.formats.schemas import STATES
 from tests.integration.collegium.common.machine.test_backup import run
 from tests.support.backup_keys import RECIPIENT
 from tests.support.node_settings import set_settings, settings_in
+from tests.support.plugins import make_kind_wheel
 from tier_global.node.config import NodeConfig
 from tier_global.node.decisions import Decisions
 from tier_global.node.factory import list_database_files, open_node_database
+from tier_local.learning.plugins import store
+from tier_local.site.policy.approval import set_plugin_approval
 
 RELEASES = sorted(each.name for each in STATES.iterdir())
 WITH_THESE_CONTRACTS = [
@@ -140,6 +143,15 @@ def test_hospital(release: str, tmp_path: Path) -> None:
     run("hospital", "upgrade", "--config", home)
     assert saved_states.read_hospital_facts(home) == facts
     run("hospital", "egress", "--config", home)
+
+
+def test_a_hospital_keeps_its_plugins(tmp_path: Path) -> None:
+    home = load(RELEASES[-2], "hospital", tmp_path)[0]
+    with patch.object(store, "_STAMP", b"an earlier release"):
+        digest = store.install_plugin(make_kind_wheel(""), home / "models").wheel.digest
+    set_plugin_approval(home / "policy/policy.json", digest, is_approved=True)
+    run("hospital", "upgrade", "--config", home)
+    assert (store.open_plugin(digest, home / "models").environment.folder / "shared/torch").is_dir()
 
 
 def test_a_removed_setting_is_refused_by_name(tmp_path: Path) -> None:

@@ -9,8 +9,9 @@ from collegium.common.machine.commands import run_as_owner
 from collegium.common.machine.maintenance import InstallationMaintenance, add_operator_files
 from contracts.digests import ZERO_DIGEST
 from tier_local.common.compile_cache import COMPILE_CACHE_FOLDER
-from tier_local.common.errors import PolicyRefusalError
+from tier_local.common.errors import InvalidInputError, PolicyRefusalError
 from tier_local.hospital.units import render_hospital_units
+from tier_local.learning.plugins.store import upgrade_plugin
 from tier_local.nvflare.provisioning.hospital import HospitalSettings, init_hospital
 from tier_local.nvflare.provisioning.kit import CONFIG_FOLDERS
 from tier_local.nvflare.runners.participant import upgrade_kit
@@ -68,7 +69,10 @@ def _write_backup(file: Path, out: BackupOutput) -> None:
 def _upgrade(file: Path) -> HospitalSettings:
     settings = HospitalSettings.read(file)
     # Not left to `init_hospital`, which would replace a missing policy with the default one.
-    read_policy(settings.policy_file)
+    for digest in read_policy(settings.policy_file).plugins:
+        # `hospital plugin` reports one that must be installed again.
+        with suppress(InvalidInputError, OSError):
+            upgrade_plugin(digest, settings.model_cache)
     if settings.has_kit:
         upgrade_kit(settings.kit)
     # Another PyTorch would not use these kernels, and code that was planted there must not outlast a fix.

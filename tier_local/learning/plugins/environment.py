@@ -8,6 +8,7 @@ on one that does not fit the plugin's versions.
 import json
 import os
 import re
+import shutil
 import site
 import subprocess
 import sys
@@ -90,6 +91,14 @@ class Environment:
         if lock:
             progress(f"installing {', '.join(f'{each.name}=={each.version}' for each in lock)}")
             self._install(lock)
+        self.share(requirements)
+
+    def share(self, requirements: Sequence[Requirement]) -> None:
+        """Link those of this Collegium's packages that the plugin needs, in place of any earlier links.
+
+        Raises:
+            InvalidInputError: A needed package is neither locked nor, in a suitable version, Collegium's.
+        """
         own, shared = _list_packages([str(self.site_packages)]), list_collegium_packages()
         needed = list(_select_applicable(requirements, extra=""))
         for package in own.values():
@@ -101,7 +110,8 @@ class Environment:
 
     def link(self, packages: Iterable[Distribution]) -> None:
         """Make some of Collegium's packages visible, after the environment's own."""
-        (shared := self.folder / "shared").mkdir()
+        shutil.rmtree(shared := self.folder / "shared", ignore_errors=True)
+        shared.mkdir()
         for package in packages:
             for name in {file.parts[0] for file in package.files or ()} - {"..", "__pycache__"}:
                 if not (shared / name).is_symlink():

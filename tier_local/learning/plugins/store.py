@@ -160,6 +160,21 @@ def install_plugin(data: bytes, cache: Path, progress: Callable[[str], None] = l
     return plugin
 
 
+def upgrade_plugin(digest: str, cache: Path) -> None:
+    """Fit a plugin that another version of Collegium installed to this one. Downloads and runs nothing.
+
+    Raises:
+        InvalidInputError: It needs another version of Collegium, or of one of its packages.
+    """
+    if (
+        stamp := (folder := _get_folder(digest, cache)) / _STAMP_FILE
+    ).is_file() and stamp.read_bytes() != _STAMP:
+        with locked_folder(folder.parent):
+            plugin = Plugin(parse_wheel(read_wheel(folder / _WHEEL_FILE)), folder)
+            plugin.environment.share(plugin.wheel.requirements)
+            atomic_write(stamp, _STAMP)
+
+
 def remove_plugin(digest: str, cache: Path) -> None:
     """Delete a plugin and its environment, if it is installed."""
     if (folder := _get_folder(digest, cache)).exists():
