@@ -121,6 +121,11 @@ class Forest:
     columns: Sequence[ForestColumn]
     omitted: int
 
+    @property
+    def is_disputed(self) -> bool:
+        """Whether the networks' reports contradict each other in any row."""
+        return any(row.result.dispute for row in self.rows if row.result)
+
     @classmethod
     def from_sites(cls, validation: Validation) -> Self:
         """Plot the networks, and their hospitals that consent to being named."""

@@ -15,6 +15,7 @@ from contracts.task import TaskSpec
 from contracts.task.data import get_label_shares, predicts_risk
 from contracts.task.tags import MAX_Z_SCORE
 from contracts.validation.estimates import Z_95
+from contracts.validation.pooling import MAX_FACTOR
 from contracts.validation.precision import MAX_WIDTH
 from contracts.validation.results import Validation
 from contracts.validation.risks import MAIN_THRESHOLDS, MIN_EVENTS
@@ -200,6 +201,7 @@ def _load_template() -> Template:
         number=_format_number,
         METRICS=_METRICS,
         MIN_EVENTS=MIN_EVENTS,
+        MAX_FACTOR=MAX_FACTOR,
         MAX_WIDTH=MAX_WIDTH,
         MAX_Z_SCORE=MAX_Z_SCORE,
     )

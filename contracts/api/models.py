@@ -59,13 +59,17 @@ class ReportResponse(ResponseModel):
 
 
 class MetricResponse(ResponseModel):
-    """A metric such as `rmse` or `auroc`, with its 95% interval, and whether it carries privacy noise."""
+    """A metric such as `rmse` or `auroc`, with its 95% interval, and whether it carries privacy noise.
+
+    If it `is_disputed`, the networks' reports contradict each other.
+    """
 
     name: str
     value: float
     low: float
     high: float
     has_noise: bool = False
+    is_disputed: bool = False
 
 
 class ValidationSummaryResponse(ResponseModel):

@@ -45,8 +45,8 @@ def divide_sums(
     made negative is 0, because a curve would show an undetermined one as a large error.
     """
     found = {
-        _name_result(name): _divide(name, cohort.metrics[name], cohort.design_effect, for_round)
-        for name in sorted(cohort.metrics.keys() - withheld, key=_rank)
+        name_result(name): _divide(name, cohort.metrics[name], cohort.design_effect, for_round)
+        for name in sorted(cohort.metrics.keys() - withheld, key=rank_metric)
     }
     return {name: each for name, each in found.items() if each}
 
@@ -56,7 +56,7 @@ def compute_baselines(
 ) -> dict[str, float]:
     """Return the trivial results that are known for the `metrics` of `divide_sums`."""
     found: dict[str, float | None] = {
-        _name_result(name): _divide_trivial(name, sums, sums.trivial)
+        name_result(name): _divide_trivial(name, sums, sums.trivial)
         for name, sums in cohort.metrics.items()
         if sums.trivial and _is_positive(sums)
     }
@@ -66,16 +66,18 @@ def compute_baselines(
     return {name: value for name in metrics if (value := found.get(name)) is not None}
 
 
-def _name_result(name: str) -> str:
+def name_result(name: str) -> str:
+    """Return the name of the metric that a sum gives."""
     return "rmse" if name == "mse" else name
 
 
-def _rank(name: str) -> tuple[bool, int, str]:
-    """Put the metrics of single JSON fields last."""
+def rank_metric(name: str) -> tuple[bool, int, str]:
+    """Return the key that sorts sums by importance. The metrics of single JSON fields come last."""
     return "." in name, _RANKS.get(name, 0), name
 
 
-def _get_limit(name: str) -> float:
+def get_limit(name: str) -> float:
+    """Return a metric's largest possible value."""
     return _LIMITS.get(name.rpartition(".")[2], math.inf)
 
 
@@ -93,7 +95,7 @@ def _find_clip(sums: MetricSums) -> float:
 
 def _divide(name: str, sums: MetricSums, design_effect: float, for_round: bool) -> Estimate | None:
     """Return a ratio with Fieller's interval; None if exact sums leave it without a possible value."""
-    size, limit, power = sums.denominator, _get_limit(name), 0.5 if name == "mse" else 1
+    size, limit, power = sums.denominator, get_limit(name), 0.5 if name == "mse" else 1
     if not _is_positive(sums) or (sums.numerator < 0 and limit == math.inf and not for_round):
         if not sums.denominator_variance:
             return None
@@ -125,7 +127,7 @@ def _divide_trivial(name: str, sums: MetricSums, trivial: TrivialSums) -> float 
     size = sums.denominator
     value = _estimate_maximum(trivial) / size
     if name != "mse":
-        return min(_get_limit(name), max(0, value))
+        return min(get_limit(name), max(0, value))
     shift = (trivial.residual**2 - trivial.residual_variance) / size**2
     if sums.denominator_variance and shift > _MAX_CLIPPED_MEAN**2 * _find_clip(sums):
         return None

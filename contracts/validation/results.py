@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
+from operator import not_
 from typing import Self
 
 from pydantic import Field, model_validator
@@ -13,21 +14,25 @@ from contracts.sanitize import sanitize_line
 from contracts.task import TaskSpec
 from contracts.task.data import Data
 from contracts.validation.estimates import Estimate
+from contracts.validation.pooling import Dispute, Pool, choose_main_metric, pool_subgroups
 from contracts.validation.precision import find_imprecise_metrics, plan_test_patients
-from contracts.validation.ratios import MAX_RATIO, compute_baselines, divide_sums
+from contracts.validation.ratios import MAX_RATIO, compute_baselines, divide_sums, name_result
 from contracts.validation.risks import RiskCurves, RiskTable
 from contracts.validation.statistics import (
     MAX_LOG_ODDS,
     Absence,
     CohortStatistics,
     NetworkValidation,
-    ValidationStatistics,
 )
 
 VALIDATION_FILE = "validation.json"
 """Holds a `Validation` in the folder of a run, or of a download from a hub."""
 
 _MAX_PRINTED_METRICS = 5
+_DISPUTES = {
+    "left out": "without a report that most networks contradict",
+    "unresolved": "the networks disagree, and no majority tells who is right; the first interval spans both",
+}
 _RISK_RANGES = {
     **dict.fromkeys(("auroc", "auprc", "brier"), (0, 1)),
     "oe_ratio": (0, MAX_RATIO),
@@ -44,6 +49,10 @@ class CohortResult(ResponseModel):
     prediction, such as the prevalence, the most frequent label or the mean. Only risks have `events` and
     `curves`. Those of networks, hospitals and subgroups have no `roc` and few other points, because more
     would give their risk bins away.
+
+    A `dispute` is `left out` if the result lacks a network's report, which most others contradict. It is
+    `unresolved` if the result rests on a report that the others contradict, but no majority tells who is
+    right. The first metric's interval then also includes the value without that report.
     """
 
     patients: int
@@ -52,6 +61,7 @@ class CohortResult(ResponseModel):
     events: int | None = None
     baselines: dict[str, float] = Field(default_factory=dict)
     curves: RiskCurves | None = None
+    dispute: Dispute | None = Field(None, exclude_if=not_)
 
     @classmethod
     def compute(
@@ -90,6 +100,45 @@ class CohortResult(ResponseModel):
             curves=table.compute_curves(is_coarse=is_part),
         )
 
+    def with_verdict(self, pool: Pool) -> Self:
+        """Return the result of `pool.total` with the checked metric first, and with any dispute about it."""
+        name, metrics = name_result(pool.metric), self.metrics
+        dispute = "left out" if pool.outlier is not None else None
+        if main := metrics.get(name):
+            if values := [each.value for each in pool.rivals]:
+                ends = {"low": min(main.low, *values), "high": max(main.high, *values)}
+                main, dispute = main.model_copy(update=ends), "unresolved"
+            metrics = {name: main} | {other: each for other, each in metrics.items() if other != name}
+        return self.model_copy(update={"metrics": metrics, "dispute": dispute})
+
+
+class Influence(ResponseModel):
+    """The network whose report moves the main metric most, and that `metric` with and without it.
+
+    `with_it` is null if the report leaves the metric without a value. If `is_left_out`, all pooled results
+    are those without it.
+    """
+
+    network: str
+    metric: str
+    with_it: Estimate | None
+    without_it: Estimate
+    is_left_out: bool
+
+    @classmethod
+    def find(cls, pool: Pool) -> Self | None:
+        """Return the influence of a pool's outlier, or else the largest, if there is any."""
+        if pool.influence is None:
+            return None
+        network, without_it = pool.influence
+        return cls(
+            network=network,
+            metric=name_result(pool.metric),
+            with_it=pool.result,
+            without_it=without_it,
+            is_left_out=network == pool.outlier,
+        )
+
 
 class NetworkResult(ResponseModel):
     """A model's metrics in one network, and at those of its `sites` that consent to being named."""
@@ -121,7 +170,7 @@ class Validation(ResponseModel):
     `external_sites` counts the `sites` that only validate. If they are in networks of their own, `roles` has
     the `internal` and the `external` results. With `has_noise`, every count and metric carries privacy noise.
     `cohort` describes all records of the hospitals that it counts. Nobody can verify a report, so no
-    prediction depends on this result.
+    prediction depends on this result, and `influence` shows how much of it rests on one network.
     """
 
     task_digest: Digest
@@ -131,6 +180,7 @@ class Validation(ResponseModel):
     absent_sites: dict[Absence, int]
     has_noise: bool = False
     overall: CohortResult
+    influence: Influence | None = Field(None, exclude_if=not_)
     roles: dict[str, CohortResult] = Field(default_factory=dict)
     networks: dict[str, NetworkResult]
     subgroups: dict[str, dict[str, CohortResult]]
@@ -150,44 +200,61 @@ class Validation(ResponseModel):
     def combine(cls, reports: Mapping[str, NetworkValidation], spec: TaskSpec | None = None) -> Self:
         """Add up the networks' reports, given by name. Raises `ValueError` unless all are about one model.
 
-        The sizes that `spec` states decide which noisy metrics a result has. Without it, it has all.
+        A report that most others contradict is left out; see `contracts.validation.pooling`. The sizes that
+        `spec` states decide which noisy metrics a result has. Without it, it has all.
         """
         ((task_digest, model_digest),) = {(each.task_digest, each.model_digest) for each in reports.values()}
-        total = ValidationStatistics.total(parts := [each.statistics for each in reports.values()])
-        cohorts = [each.cohort for each in reports.values() if each.cohort is not None]
+        data, parts = spec.data if spec else None, {name: each.statistics for name, each in reports.items()}
+        metric = choose_main_metric([each.test for each in parts.values()], data)
 
-        def compute(cohort: CohortStatistics, sites: int, external: int, share: float = 1) -> CohortResult:
+        def count_sites(names: Collection[str]) -> tuple[int, int]:
+            return sum(parts[each].sites for each in names), sum(parts[each].external_sites for each in names)
+
+        def withhold(
+            cohort: CohortStatistics, sites: int, external: int, share: float = 1
+        ) -> Collection[str]:
             patients = share * plan_test_patients(spec, sites, external)
-            withheld = find_imprecise_metrics(spec.data, cohort, patients, sites) if spec else ()
-            return CohortResult.compute(
-                cohort, cohort is not total.test, withheld, spec.data if spec else None
-            )
+            return find_imprecise_metrics(data, cohort, patients, sites) if data else ()
 
-        def compute_test(statistics: ValidationStatistics) -> CohortResult:
-            return compute(statistics.test, statistics.sites, statistics.external_sites)
+        def compute(cohort: CohortStatistics, sites: int, external: int) -> CohortResult:
+            return CohortResult.compute(cohort, True, withhold(cohort, sites, external), data)
 
+        def compute_pool(pool: Pool, names: Collection[str], share: float = 1) -> CohortResult:
+            withheld = withhold(pool.total, *count_sites(set(names) - {pool.outlier}), share)
+            return CohortResult.compute(pool.total, pool is not overall, withheld, data).with_verdict(pool)
+
+        def pool_tests(names: Collection[str]) -> Pool:
+            tests = {name: parts[name].test for name in names}
+            return Pool(tests, metric, lambda total, own: metric in withhold(total, *count_sites(own)))
+
+        overall = pool_tests(parts)
+        counted = {name: each for name, each in parts.items() if name != overall.outlier}
+        sites, external_sites = count_sites(counted)
+        cohorts = [cohort for name in counted if (cohort := reports[name].cohort) is not None]
         roles = {
-            "internal": [each for each in parts if not each.external_sites],
-            "external": [each for each in parts if each.external_sites == each.sites > 0],
+            "internal": [name for name, each in counted.items() if not each.external_sites],
+            "external": [name for name, each in counted.items() if each.external_sites == each.sites > 0],
         }
         # A network reports one sum, even if only some of its hospitals trained.
-        is_separable = all(roles.values()) and sum(map(len, roles.values())) == len(parts)
-        totals = {name: ValidationStatistics.total(each) for name, each in roles.items() if is_separable}
+        is_separable = all(roles.values()) and sum(map(len, roles.values())) == len(counted)
         return cls(
             task_digest=task_digest,
             model_digest=model_digest,
-            sites=total.sites,
-            external_sites=total.external_sites,
+            sites=sites,
+            external_sites=external_sites,
             absent_sites=sum((Counter(each.absent_sites) for each in reports.values()), Counter()),
-            has_noise=total.test.has_noise,
-            overall=compute_test(total),
-            roles={name: compute_test(each) for name, each in totals.items()},
+            has_noise=overall.total.has_noise,
+            overall=compute_pool(overall, parts),
+            influence=Influence.find(overall),
+            roles={
+                name: compute_pool(pool_tests(each), each) for name, each in roles.items() if is_separable
+            },
             networks={
                 name: NetworkResult(
                     sites=each.statistics.sites,
                     external_sites=each.statistics.external_sites,
                     absent_sites=each.absent_sites,
-                    result=compute_test(each.statistics),
+                    result=compute(each.statistics.test, *count_sites([name])),
                     hospitals={
                         site: compute(own, 1, each.statistics.external_sites)
                         for site, own in each.hospitals.items()
@@ -196,11 +263,8 @@ class Validation(ResponseModel):
                 for name, each in reports.items()
             },
             subgroups={
-                column: {
-                    name: compute(each, total.sites, total.external_sites, 1 / len(groups))
-                    for name, each in groups.items()
-                }
-                for column, groups in total.subgroups.items()
+                column: {name: compute_pool(each, counted, 1 / len(groups)) for name, each in groups.items()}
+                for column, groups in pool_subgroups(counted, metric).items()
             },
             cohort=CohortCounts.from_source(DatasetStatistics.total(cohorts)) if cohorts else None,
         )
@@ -212,7 +276,7 @@ class Validation(ResponseModel):
             values = (
                 f"{mark}{result.metrics[each]:.3f}" if each in result.metrics else "-" for each in metrics
             )
-            rows.append([name, f"{mark}{result.patients:,}", *values])
+            rows.append([f"{name} (!)" if result.dispute else name, f"{mark}{result.patients:,}", *values])
         if baselines := self.overall.baselines:
             values = (f"{mark}{baselines[each]:.3f}" if each in baselines else "" for each in metrics)
             rows.append(["baseline: the trivial prediction", "", *values])
@@ -233,8 +297,20 @@ class Validation(ResponseModel):
 
     def _list_notes(self, metrics: Collection[str]) -> Iterator[str]:
         yield f"{self.sites} hospital(s), of which {self.external_sites} only validate; 95% intervals"
-        for name, network in self.networks.items():
-            for reason, count in network.absent_sites.items():
+        if each := self.influence:
+            network, with_it = (
+                sanitize_line(each.network),
+                f"{each.with_it:.3f}" if each.with_it else "no value",
+            )
+            metric = sanitize_line(each.metric)
+            if each.is_left_out:
+                yield f"{network} is left out, because most networks contradict it; with it: {with_it}"
+            else:
+                yield f"without {network}, which moves it most: {metric} {each.without_it:.3f}"
+        disputes = {row.dispute for _, row in self._list_cohorts()}
+        yield from (f"(!): {text}" for dispute, text in _DISPUTES.items() if dispute in disputes)
+        for name, result in self.networks.items():
+            for reason, count in result.absent_sites.items():
                 yield f"not included: {count} hospital(s) of {sanitize_line(name)} ({reason})"
         if self.has_noise:
             yield "~: with privacy noise, which the intervals include"

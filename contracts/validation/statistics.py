@@ -32,8 +32,8 @@ _WIDE_EDGES = (-10, -8, -6.5, -5.2, *_PRIVATE_EDGES[1:-1], 5.2, 6.5, 8, 10)
 """For a task that states no prevalence, so that either label may be rare."""
 
 MetricName = Annotated[str, Field(pattern=rf"^({JSON_FIELD_PATTERN}\.)?[a-z][a-z0-9_]{{0,39}}$")]
-Absence = Literal["no reply", "failed", "refused"]
-"""Why a hospital is missing from a validation."""
+Absence = Literal["no reply", "failed", "refused", "outlier"]
+"""Why a hospital is missing from a validation. Most of its network's hospitals contradict an outlier."""
 
 _T = TypeVar("_T")
 _Total = TypeVar("_Total")

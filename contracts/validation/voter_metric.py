@@ -5,6 +5,7 @@ from typing import Literal
 
 from contracts.api.rounds import VoterMetric
 from contracts.task.data import Data
+from contracts.validation.pooling import Pool
 from contracts.validation.ratios import compute_baselines, divide_sums, get_round_metric
 from contracts.validation.results import CohortResult
 from contracts.validation.statistics import CohortStatistics
@@ -18,18 +19,19 @@ def compute_voter_metric(data: Data, cohorts: Sequence[CohortStatistics]) -> Vot
 
     Args:
         data: The task's data section.
-        cohorts: Each hospital's result of `measure_privately`. They may have any values.
+        cohorts: Each hospital's result of `measure_privately`. They may have any values. As in a
+            validation, one that most others contradict is left out.
 
     Returns:
         None if no hospital reports the metric with noise.
     """
     name = get_round_metric(data)
-    parts = [
-        CohortStatistics.model_construct(metrics={name: sums})
-        for each in cohorts
+    reports = {
+        str(number): CohortStatistics.model_construct(metrics={name: sums})
+        for number, each in enumerate(cohorts)
         if (sums := each.metrics.get(name)) and sums.denominator_variance
-    ]
-    return build_voter_metric(data, CohortStatistics.total(parts), "heldout")
+    }
+    return build_voter_metric(data, Pool(reports, name, for_round=True).total, "heldout")
 
 
 def build_voter_metric(

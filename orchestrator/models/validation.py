@@ -111,7 +111,9 @@ def load_validation(unit: UnitOfWork, task: int, model: str) -> Validation:
     counts = Counter([*names.values(), *result.networks])
     unique = {node: name if counts[name] == 1 else f"{name} ({node})" for node, name in names.items()}
     networks = {unique.get(node, node): each for node, each in result.networks.items()}
-    return result.model_copy(update={"networks": dict(sorted(networks.items()))})
+    if influence := result.influence:
+        influence = influence.model_copy(update={"network": unique.get(influence.network, influence.network)})
+    return result.model_copy(update={"networks": dict(sorted(networks.items())), "influence": influence})
 
 
 def combine_reports(reports: Mapping[str, str], spec: TaskSpec | None) -> tuple[dict[str, Any], str]:
@@ -123,10 +125,11 @@ def combine_reports(reports: Mapping[str, str], spec: TaskSpec | None) -> tuple[
 
 
 def _summarize(result: Validation) -> ValidationSummaryResponse:
+    is_disputed = result.overall.dispute is not None
     metrics = (
         None
         if each.is_undetermined
-        else MetricResponse.from_source(each, name=name, has_noise=result.has_noise)
+        else MetricResponse.from_source(each, name=name, has_noise=result.has_noise, is_disputed=is_disputed)
         for name, each in result.overall.metrics.items()
     )
     return ValidationSummaryResponse(

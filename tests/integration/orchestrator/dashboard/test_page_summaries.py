@@ -264,7 +264,7 @@ def test_a_validated_model_of_any_kind(scenario: Scenario, hub: Hub) -> None:
         (coin, ["model-validated", "model-not-better", "model-risks"], "AUROC 0.500"),
         (rare, ["model-too-few"], "collegium node validate 1 --repeat"),
         (sum_metrics(90, loss_nats=1.5, chrf=0.4), ["model-validated"], "chrF 0.400"),
-        (sum_metrics(90, c_index=0.7, oe_ratio=0), ["model-validated"], "C-index 0.700"),
+        (sum_metrics(90, c_index=0.7, oe_ratio=0), ["model-validated", "model-trivial"], "C-index 0.700"),
         (sum_metrics(90, mse=144), ["model-validated"], "RMSE 12.000"),
     ):
         hub.services[ValidationService].record(TASK, AARE, build_report(SPEC.digest, model, each=each))
@@ -272,6 +272,21 @@ def test_a_validated_model_of_any_kind(scenario: Scenario, hub: Hub) -> None:
         assert model in hub.browser().get("/tasks/1/study-report").text
     for path in ("/tasks", "/models"):
         assert "12.000" in hub.browser().get(path).text
+
+
+def test_a_model_card_shows_that_the_networks_disagree(scenario: Scenario, hub: Hub) -> None:
+    scenario.set_up_task(rounds=1)
+    scenario.play_round()
+    model = digest("aggregate 1")
+    for node, patients, mse, summaries, text in (
+        (AARE, 90, 144, [], "RMSE 12.000"),
+        (BIRS, 10**9, 0, ["model-unresolved", "model-without"], "RMSE 12.000"),
+        (CASSARATE, 90, 144, ["model-left-out"], "RMSE 0.005"),
+    ):
+        report = build_report(SPEC.digest, model, each=sum_metrics(patients, mse=mse))
+        hub.services[ValidationService].record(TASK, node, report)
+        hub.assert_get(f"/models/{model}", "model-validated", *summaries, contains=text)
+    assert message("disputed") in hub.browser().get("/models").text
 
 
 def test_a_model_cards_noisy_figures_are_marked(scenario: Scenario, hub: Hub) -> None:

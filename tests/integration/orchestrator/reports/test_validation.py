@@ -68,6 +68,21 @@ def test_the_latest_reports_add_up_and_come_with_their_model(
     assert {each.name for each in folder.iterdir()} == {"task.json", "adapter.safetensors"}
 
 
+def test_a_false_report_is_disputed_by_one_network_and_outvoted_by_two(rig: Rig) -> None:
+    bins = RiskBin(log_odds=-5, events=0, non_events=10**9), RiskBin(log_odds=5, events=10**9, non_events=0)
+    honest, client = draw(rig), rig.make_node_client(OWN)
+    false = build_report(honest.task_digest, honest.model_digest, each=CohortStatistics(risks=bins))
+    client.report_validation(OWN, 1, false)
+    name = next(each.name for each in client.nodes() if each.node == OWN)
+    for network, dispute in zip(NETWORKS[1:], ("unresolved", "left out"), strict=False):
+        rig.make_node_client(network.address).report_validation(network.address, 1, honest)
+        found = client.validation(1)
+        assert (found.overall.dispute, found.influence.network) == (dispute, name)
+        assert rig.get("/v1/models")["items"][0]["validation"]["metric"]["is_disputed"]
+        assert 'id="influence"' in rig.auditor.get("/v1/tasks/1/study-report").text
+    assert found.overall.metrics["auroc"].value == pytest.approx(found.influence.without_it.value)
+
+
 def test_wrong_and_too_frequent_reports_are_refused(rig: Rig) -> None:
     client, report = rig.make_node_client(OWN), draw(rig)
 

@@ -2,12 +2,14 @@
 
 from itertools import compress
 from pathlib import Path
+from typing import Any
 
 import pytest
 from sklearn.metrics import roc_auc_score
 
 import collegium
 from collegium.common.system.checks import all_pass
+from contracts.validation.statistics import CohortStatistics, RiskBin, ValidationStatistics
 from tests.support.kind_data import make_table, write_rows
 from tests.support.kind_tasks import DraftedTask, Site
 from tests.support.replies import decode_refusal_rule, decode_success
@@ -20,8 +22,10 @@ from tier_local.learning.data.rejected import RejectedCounts
 from tier_local.learning.data.split import split_independently
 from tier_local.learning.kinds import load_kind
 from tier_local.learning.tasks.check import check_data
+from tier_local.messages import ValidationReply
 from tier_local.privacy.accounting import Usage, compute_epsilon
 from tier_local.runners import commands
+from tier_local.server.replies import ReplyReader
 from tier_local.site.doctor import check_task
 from tier_local.site.policy.approval import build_grant
 from tier_local.site.policy.schema import PAUSE_FILE, VALIDATION_USES
@@ -146,6 +150,28 @@ def test_a_hospital_is_named_only_if_that_exposes_no_other(tmp_path: Path) -> No
     network.permit("hospital-1", grants={})
     report = network.validate(network.initial)
     assert (report.statistics.sites, report.cohort.sites, report.absent_sites) == (2, 2, {"refused": 1})
+
+
+def test_a_hospital_that_most_others_contradict_is_left_out(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    network, lies = SimulatedNetwork(tmp_path, [ROWS] * 3), iter([False, False, True])
+    for number, hospital in enumerate(network.hospitals.values(), 1):
+        write_rows(
+            hospital.folder / "records/test.jsonl", ({"fields": row} for row in make_table(200, seed=number))
+        )
+    honest, read = network.validate(network.initial).statistics, ReplyReader.read_validation
+    bins = RiskBin(log_odds=-5, events=0, non_events=10**9), RiskBin(log_odds=5, events=10**9, non_events=0)
+    false = ValidationStatistics(sites=1, test=CohortStatistics(patients=2 * 10**9, risks=bins))
+
+    def falsify(*arguments: Any) -> ValidationReply:
+        reply = read(*arguments)
+        return reply.model_copy(update={"statistics": false}) if next(lies) else reply
+
+    monkeypatch.setattr(ReplyReader, "read_validation", falsify)
+    report = network.validate(network.initial)
+    assert (report.statistics.sites, report.cohort.sites, report.absent_sites) == (2, 2, {"outlier": 1})
+    assert report.statistics.test.patients == honest.test.patients * 2 / 3
 
 
 def test_delivery_is_left_open_for_a_paused_hospital_but_not_without_approval(tmp_path: Path) -> None:

@@ -37,7 +37,7 @@ def build_chat(limits, **data):
 
 def draw_risk(random):
     log_odds = random.normal(-2, 1)
-    return int(random.random() < expit(log_odds)), {"log_odds": log_odds / 100}
+    return int(random.random() < expit(log_odds)), {"log_odds": log_odds / 5}
 
 
 def draw_label(random):

@@ -4,7 +4,9 @@ import random
 from collections.abc import Callable
 from itertools import count
 from pathlib import Path
+from statistics import pstdev
 from typing import Any
+from unittest.mock import ANY
 
 import pytest
 import torch
@@ -13,6 +15,7 @@ from torch import Tensor, nn
 import collegium
 from collegium.testing import KindCheckError, check_kind
 from contracts.task.tags import BUILTIN_TAGS
+from contracts.validation.ratios import get_round_metric, name_result
 from contracts.validation.results import Validation
 from deploy.demo import random_llama
 from tests.support import kind_data
@@ -75,7 +78,14 @@ def check_validation(task: collegium.Task, rows: kind_data.Rows, folder: Path) -
     site = Site(name="one", data_folder=folder / "records", validates_only=True)
     network = Network(name="north", sites=(site,), model_cache=task.model_cache)
     report = validate_adapter(network, built.spec, built.adapter_file, folder / "out")
-    found = Validation.combine({"north": report}).overall.metrics
+    overall = Validation.combine({"north": report}, built.spec).overall
+    found, main = overall.metrics, name_result(get_round_metric(built.spec.data))
+    # An untrained forecaster predicts the last value, and an untrained adapter equals the base model.
+    is_trivial = task.spec.data.kind in ("forecasting", "chat", "text")
+    assert overall.baselines[main] == (pytest.approx(found[main].value, rel=1e-3) if is_trivial else ANY)
+    if task.spec.data.kind == "tabular-regression":
+        targets = [row[task.spec.data.target] for row in rows]
+        assert overall.baselines[main] == pytest.approx(pstdev(targets), rel=0.01)
     run = collegium.Run.load(built.folder, task.model_cache)
     exact = run.evaluate(rows, columns=task.columns, intervals=False).models["federated"]
     shared = found.keys() & exact.keys()

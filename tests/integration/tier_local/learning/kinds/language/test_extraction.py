@@ -2,6 +2,7 @@
 
 import json
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import datasets
@@ -11,13 +12,19 @@ import pytest
 import torch
 
 import collegium
+from contracts.adapter.manifest import Manifest
+from contracts.validation.voter_metric import compute_voter_metric
 from tests.integration.tier_local.learning.kinds.language.test_serving import TEXTS, train
 from tests.integration.tier_local.learning.training.test_saved_adapter import save_base
 from tests.support.kind_tasks import run as run_command
 from tests.support.workers import ignore
 from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError
+from tier_local.learning.kinds import load_kind
 from tier_local.learning.kinds.language import generation
+from tier_local.learning.training.learner import Learner
+from tier_local.site import validation
+from tier_local.site.votes import compute_probe_metric
 
 
 def draft(folder: Path, rows: Any, **options: Any) -> collegium.Task:
@@ -264,6 +271,24 @@ def test_any_other_difference_from_the_stock_tokenizer_is_counted(tmp_path: Path
     rows = [{"input": f"Note {at}", "output": f"Summary {at}"} for at in range(12)]
     (warning,) = draft(tmp_path, rows).check([*rows, {"input": "a\ufdd0b", "output": "c"}]).warnings
     assert "1 of 13" in warning
+
+
+def test_a_model_that_finds_nothing_has_the_trivial_f1(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rows = build_rows([{"drugs": ["x"] * (at % 4)} for at in range(40)])
+    task = draft(tmp_path, rows)
+    kind = load_kind(task.spec.data, tmp_path / "base")
+    adapter, dataset = kind.create_initial_adapter(task.spec), kind.encode(task.check(rows).records)
+    spec = task.spec.model_copy(update={"manifest": Manifest.from_tensors(adapter)})
+    learner = Learner(kind, spec, ComputeOptions(torch.device("cpu"), 1))
+    monkeypatch.setattr(kind, "_complete", lambda _, __, prompts, ___: ['{"drugs":[]}'] * len(prompts))
+    monkeypatch.setattr(validation, "_add_noise", lambda value, _: value)
+    private = SimpleNamespace(data=spec.data, privacy=SimpleNamespace(unit="record", vote_noise_multiplier=1))
+    sums = validation.measure_privately(private, kind, learner, adapter, dataset, ignore)
+    on_probes = compute_probe_metric(SimpleNamespace(kind=kind, learner=learner), adapter, dataset, ignore)
+    for found in (compute_voter_metric(spec.data, [sums]), on_probes):
+        assert (found.name, found.value, found.trivial) == ("f1", 0.25, 0.25)
 
 
 @pytest.mark.slow
