@@ -56,9 +56,8 @@ def review_rounds(played: Sequence[PlayedRound], rounds_left: int) -> QualityAle
         return None
     facts: dict[str, Any] = {"round": played[-1].round, "rounds_left": rounds_left}
     # Noise can make one honest voter refuse, which rejects a round of two networks.
-    is_repeated = len(played) > 1 and played[-2].is_rejected
-    refused = sum(each in (Standing.REFUSED, Standing.BROKEN) for each in played[-1].standings)
-    if played[-1].is_rejected and (is_repeated or is_majority(refused, len(played[-1].standings))):
+    is_repeated = len(played) > 1 and all(map(_count_refused, played[-2:]))
+    if is_repeated or is_majority(_count_refused(played[-1]), len(played[-1].standings)):
         return QualityAlert(cause="work_refused", **facts)
     if not (curve := _collect_curve(played)):
         return None
@@ -96,6 +95,13 @@ class _Point:
         low, _, high = sorted(_orient(metric.name, each) for each in (metric.low, metric.value, metric.high))
         best, worst = (value + WIDENING * (end - value) for end in (high, low))
         return cls(number, metric, value, high, best, worst)
+
+
+def _count_refused(played: PlayedRound) -> int:
+    """Count a rejected round's refused proposals. It has none if the model has only converged."""
+    return sum(
+        played.is_rejected and each in (Standing.REFUSED, Standing.BROKEN) for each in played.standings
+    )
 
 
 def _collect_curve(played: Sequence[PlayedRound]) -> list[_Point]:

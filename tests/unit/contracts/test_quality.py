@@ -69,9 +69,14 @@ def test_a_model_without_a_metric_is_not_judged_by_an_earlier_one() -> None:
 
 @pytest.mark.parametrize(
     ("standings", "expected"),
-    [([BOTH_REFUSED], 1), ([ONE_REFUSED, ONE_REFUSED], 2), ([ONE_REFUSED, (), ONE_REFUSED, ()], None)],
+    [
+        ([BOTH_REFUSED], 1),
+        ([(Standing.ACCEPTED,) * 2] * 3, None),
+        ([ONE_REFUSED, ONE_REFUSED], 2),
+        ([ONE_REFUSED, (), ONE_REFUSED, ()], None),
+    ],
 )
-def test_one_refusal_between_two_networks_may_be_chance(
+def test_neither_one_refusal_of_two_nor_convergence_pauses(
     standings: list[tuple[Standing, ...]], expected: int | None
 ) -> None:
     played = [PlayedRound(number, bool(each), each) for number, each in enumerate(standings, 1)]

@@ -20,6 +20,7 @@ from orchestrator.reports.consortium import ConsortiumView
 from orchestrator.reports.notices import list_notices
 from orchestrator.worker.quality import QualityReviewer
 from tests.support.dashboard_scenario import (
+    POISONED,
     SPEC,
     Scenario,
     create_test_app,
@@ -165,7 +166,7 @@ def test_only_a_private_task_pauses_for_rejected_rounds(tmp_path: Path, is_priva
     scenario = Scenario(tmp_path, spec=build_private_spec() if is_private else SPEC)
     scenario.set_up_task(rounds=8, early_stopping_rounds=0)
     for _ in range(2):
-        scenario.play_round(outcome=Phase.REJECTED)
+        scenario.play_round(POISONED, Phase.REJECTED)
     review(scenario)
     page = signed_in_client(scenario, create_test_app(scenario), "auditor").get("/").text
     assert ('data-alert="work_refused"' in page) == is_private

@@ -47,12 +47,11 @@ def test_probes_stop_poison_and_give_a_metric_without_reading_a_patient(tmp_path
     assert not any(each.depends_on_records for each in votes)
 
 
-@pytest.mark.parametrize(("pause", "rounds"), [(True, 1), (False, 2)])
-def test_two_networks_that_refuse_each_other_pause(tmp_path: Path, pause: bool, rounds: int) -> None:
-    options = {"networks": 2, "malicious": ["network-2"], "pause": pause, "validate": False}
+def test_two_networks_that_refuse_each_other_pause(tmp_path: Path) -> None:
+    options = {"networks": 2, "malicious": ["network-2"], "validate": False}
     collegium.simulate(draft(tmp_path, [], probes=PUBLIC), PATIENTS, out=tmp_path / "run", **options)
     run = collegium.Run.load(tmp_path / "run")
-    assert (len(run.rounds), run.alert.cause, run.alert.rounds_left) == (rounds, "work_refused", 2 - rounds)
+    assert (len(run.rounds), run.alert.cause, run.alert.rounds_left) == (1, "work_refused", 1)
     assert run.alert.describe() in repr(run)
     assert run.alert.describe() in run.evaluate(PUBLIC, intervals=False).notes
 
