@@ -80,7 +80,7 @@ class Job(BaseModel):
         if self.candidates and (self.kind != "evaluate" or PARENT in self.candidates):
             raise ValueError(f"only an evaluation has candidates, and none may be named {PARENT!r}")
         if self.kind == "evaluate" and not self.spec.has_scores:
-            raise ValueError("a private task can be evaluated only on probe records, and this one has none")
+            raise ValueError("this private task has neither probe records nor a budget for votes")
         return self
 
     @property

@@ -22,7 +22,7 @@ from contracts.job import Job, JobKind, ResultDestination
 from contracts.protocol.terms import MAX_ROUNDS
 from contracts.task import TaskSpec
 from contracts.task.recipe import Recipe, list_proposals
-from contracts.validation.statistics import ValidationStatistics
+from contracts.validation.statistics import CohortStatistics, ValidationStatistics
 from tier_local.common.devices import DeviceType
 from tier_local.common.errors import (
     InnerRoundError,
@@ -35,6 +35,7 @@ from tier_local.common.network import Roster, SiteName
 from tier_local.common.rules import Rule
 from tier_local.learning.training.scoring import StratumSums
 from tier_local.privacy.keys import Hex, Hex32, SignedKey
+from tier_local.privacy.loss_changes import LossChanges
 
 JOB_KIND_LABELS: Mapping[JobKind, str] = {"train": "training", "evaluate": "voting"}
 """The kinds of job that make up a round."""
@@ -323,6 +324,14 @@ class VoteReply(_StrictModel):
     probe_metric: VoterMetric | None = None
 
 
+class NoisyVoteReply(_StrictModel):
+    """With noisy votes, the reply to `Evaluate`: the `metric` of an aggregate, or else `changes`."""
+
+    type: Literal["noisy_vote"] = "noisy_vote"
+    changes: LossChanges | None = None
+    metric: CohortStatistics | None = None
+
+
 class StatisticsReply(_StrictModel):
     """The reply to `Statistics`."""
 
@@ -345,6 +354,10 @@ class MaskingKeyReply(_StrictModel):
     key: SignedKey
     earlier_cohort: Annotated[tuple[SiteName, ...], Field(max_length=100)] = ()
     """If the work is a retry, the only sites with which this one will be summed."""
+    shift: Annotated[
+        dict[str, tuple[Annotated[float, Field(gt=-1e3, lt=1e3)], ...]], Field(max_length=1)
+    ] = {}
+    """With shared noise, what the site added to the initial adapter to predict its frequencies of labels."""
 
 
 class MaskedValuesReply(_StrictModel):
@@ -387,6 +400,7 @@ _Success = (
     | UpdateReply
     | AverageReply
     | VoteReply
+    | NoisyVoteReply
     | StatisticsReply
     | ValidationReply
     | MaskingKeyReply

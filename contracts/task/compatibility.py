@@ -52,6 +52,7 @@ class Feature(Enum):
     WEIGHT_DECAY = "weight decay", "training.weight_decay"
     TINY_CLIP_NORM = f"a clip norm below {MIN_PRIVATE_CLIP_NORM:f}", "training.max_grad_norm"
     PRIVACY = "differential privacy", "privacy"
+    UNCOUNTED_PRIVACY = "differential privacy without label_noise_multiplier", "privacy"
     UPDATE_SPACE = 'the aggregation space "updates"', "aggregation.space"
     COORDINATE_WISE = "coordinate_median or trimmed_mean", "aggregation.rule"
     NETWORK_WEIGHTS = "weighting networks by size", "aggregation.rule"
@@ -108,8 +109,10 @@ CONFLICTS = (
     ),
     Conflict((_F.TINY_CLIP_NORM, _F.PRIVACY), "gradient norms would underflow"),
     Conflict((_F.EPOCHS, _F.PRIVACY), "the steps would depend on the data; set only steps"),
-    Conflict((_F.SITE_WEIGHTS, _F.PRIVACY), 'sizes depend on the data; use "equal"'),
-    Conflict((_F.NETWORK_WEIGHTS, _F.PRIVACY), 'sizes depend on the data; use "mean", or equal weights'),
+    Conflict((_F.SITE_WEIGHTS, _F.UNCOUNTED_PRIVACY), 'sizes depend on the data; use "equal"'),
+    Conflict(
+        (_F.NETWORK_WEIGHTS, _F.UNCOUNTED_PRIVACY), 'sizes depend on the data; use "mean", or equal weights'
+    ),
     Conflict((_F.VOTE_LIMIT, _F.PRIVACY), "one patient would displace others; remove it"),
     Conflict((_F.STRATUM_WEIGHTS, _F.PRIVACY), 'frequencies depend on the data; use "examples"'),
     # Between networks

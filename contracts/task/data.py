@@ -47,6 +47,8 @@ TrainerRole = Literal[
 
 LANGUAGE_KINDS = ("chat", "choices", "text")
 EXTRACTION_METRICS = ("f1", "valid_json", "precision", "recall", "exact_match")
+HELD_OUT_SHARE = 0.1
+"""The share of a hospital's patients that registration sets aside for votes."""
 TEST_SHARES = (0.1, 0.2, 0.3, 0.4, 0.5)
 """Whole tenths, so that the test parts of two tasks cannot differ by a chosen few patients."""
 
@@ -58,8 +60,10 @@ class _Data(SpecModel):
     which are None or empty where they do not apply.
 
     Attributes:
-        stratum_weights: The mix of labels or strata for which the shared model is trained: ``equal``, that of
-            the sites' ``examples``, or each label's share.
+        stratum_weights: The mix of labels or strata for which the shared model is trained: that of the sites'
+            ``examples``, as a draft with labels chooses, ``equal``, or each label's share.
+        expected_shares: The labels' frequencies in the draft's sample. They only plan the validation, and
+            choose a table's model and the votes' tolerance. No prediction assumes them.
         min_stratum_records: A loss that weighs strata equally ignores one with fewer records.
         max_vote_examples: Held-out examples that a site evaluates in a vote; None means all of them.
         test_share: The share of a hospital's patients that registration sets aside for testing.
@@ -68,6 +72,7 @@ class _Data(SpecModel):
 
     kind: str
     stratum_weights: StratumWeights | LabelShares = "equal"
+    expected_shares: LabelShares | None = Field(None, exclude_if=not_)
     min_stratum_records: Annotated[int, Field(ge=1, le=10_000)] = 1
     max_vote_examples: Annotated[int, Field(ge=1, le=10_000_000)] | None = None
     test_share: float = Field(TEST_SHARES[0], json_schema_extra={"enum": list(TEST_SHARES)})
@@ -104,8 +109,9 @@ class _Data(SpecModel):
 
     @model_validator(mode="after")
     def _check_shares(self) -> Self:
+        labels = getattr(self, "labels", None)
         if isinstance(shares := self.stratum_weights, dict):
-            if not (labels := getattr(self, "labels", None)):
+            if not labels:
                 raise ValueError('without labels, stratum_weights must be "equal" or "examples"')
             if odd := sorted(shares.keys() ^ set(labels)):
                 raise ValueError(f"stratum_weights needs one share for each label: add or remove {odd[0]!r}")
@@ -546,6 +552,15 @@ def get_label_shares(data: Data) -> tuple[float, ...] | None:
     shares = [weights[label] if isinstance(weights, dict) else 1.0 for label in data.labels]
     total = sum(shares)
     return tuple(each / total for each in shares)
+
+
+def get_expected_shares(data: Data) -> tuple[float, ...] | None:
+    """Return a guess at the labels' frequencies at the hospitals, for plans; None if there is none."""
+    guess = data.expected_shares or {}
+    if data.labels and guess.keys() >= set(data.labels):
+        return tuple(guess[label] / sum(map(guess.__getitem__, data.labels)) for label in data.labels)
+    # Equal weights say how to train, and not how common a label is.
+    return get_label_shares(data) if data.stratum_weights != "equal" else None
 
 
 def get_json_schema(data: Data) -> dict[str, JsonValue] | None:

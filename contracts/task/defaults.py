@@ -8,8 +8,16 @@ from collections.abc import Mapping
 from typing import Any
 
 from contracts.aggregation.spec import COORDINATE_WISE_RULES
+from contracts.protocol.terms import DEFAULT_TOLERANCE_MICRONATS
 from contracts.task.compatibility import Feature, find_conflict
-from contracts.task.privacy import SPARE_ROUNDS, fit_delta
+from contracts.task.data import HELD_OUT_SHARE
+from contracts.task.privacy import (
+    MIN_NOISE_MARGIN,
+    SPARE_ROUNDS,
+    VOTE_JOBS,
+    compute_gaussian_noise,
+    fit_delta,
+)
 from contracts.task.tags import Tags, get_tags
 
 DraftSettings = Mapping[str, Any]
@@ -38,6 +46,10 @@ _LANGUAGE_SAMPLE_RATE = 0.2
 _MIN_PRIVATE_STEPS = 10
 _REGRESSION_CLIP_NORM = 4.0
 """Spares most errors. If every gradient is clipped, a model learns the median instead of the mean."""
+_VOTE_CLIP_RATIO = 8
+"""A vote's clip, in tolerances. Patients' changes in loss spread far more widely than their mean moves."""
+_MIN_TELLING_CHANGE = 1 / 3
+"""A vote is paid for if it can tell a mean change of this share of the clip from its noise."""
 _LARGEST_HOSPITAL_FACTOR, _MIN_LARGEST_HOSPITAL = 40, 100_000
 """δ leaves room for a hospital of this size. At ε = 8, a tenth of a δ costs at most 9% more noise."""
 
@@ -94,6 +106,7 @@ def recommend_settings(given: DraftSettings, hospital_size: int) -> dict[str, An
     else:
         settings["training"]["inner_rounds"] = fit_inner_rounds(given, settings["training"]["inner_rounds"])
     if get_setting(given, "data.labels"):
+        settings = merge_settings(settings, _recommend_for_labels(given))
         settings["tolerance"] = _recommend_tolerance(merge_settings(settings, given), hospital_size)
     return settings
 
@@ -106,13 +119,15 @@ def recommend_delta(hospital_size: int) -> float:
 def recommend_budget(given: DraftSettings, rounds: int, hospital_size: int) -> dict[str, Any]:
     """Return δ, and the numbers of steps and jobs that a private task's noise must cover."""
     spare_rounds = SPARE_ROUNDS if get_setting(given, "training.gradient_averaging") else 0
-    return {
-        "delta": recommend_delta(max(hospital_size, int(_get_number(given, "privacy.hospital_size", 1)))),
+    size = int(_get_number(given, "privacy.hospital_size", hospital_size))
+    budget = {
+        "delta": recommend_delta(max(hospital_size, size)),
         "max_steps": _get_number(given, "training.steps", 1) * (rounds + spare_rounds),
         "max_statistics": 2,
         # Noise that the author has fixed may not cover any.
         "max_validations": 0 if get_setting(given, "privacy.vote_noise_multiplier") else 2,
     }
+    return budget | _recommend_votes(merge_settings({"privacy": budget}, given), rounds, size)
 
 
 def count_vote_examples(given: DraftSettings) -> int:
@@ -150,6 +165,25 @@ def can_average_updates(given: DraftSettings) -> bool:
         Feature.COORDINATE_WISE: get_setting(given, "aggregation.rule") in COORDINATE_WISE_RULES,
     }
     return find_conflict(features) is None
+
+
+def _recommend_votes(given: DraftSettings, rounds: int, hospital_size: int) -> dict[str, Any]:
+    """Pay for noisy votes, unless a task has probe records or one hospital's noise would hide any harm."""
+    jobs = VOTE_JOBS * (rounds + SPARE_ROUNDS)
+    tolerance = _get_number(given, "tolerance", DEFAULT_TOLERANCE_MICRONATS / 1e6)
+    clip = {"vote_clip_nats": min(8, max(0.001, float(f"{_VOTE_CLIP_RATIO * tolerance:.2g}")))}
+    if (stated := get_setting(given, "privacy.max_votes")) is not None:
+        return clip if stated else {}
+    if given.get("probes") or get_setting(given, "privacy.vote_noise_multiplier"):
+        return {}
+    epsilon, delta = (
+        min(50, _get_number(given, "privacy.epsilon", 1)),
+        _get_number(given, "privacy.delta", 1e-9),
+    )
+    # In patients, among three networks.
+    noise = compute_gaussian_noise(epsilon, delta) * math.sqrt(2 * jobs)
+    can_tell = HELD_OUT_SHARE * hospital_size * _MIN_TELLING_CHANGE >= MIN_NOISE_MARGIN * noise
+    return clip | {"max_votes": jobs} if can_tell else {}
 
 
 def _recommend_for_language_model(given: DraftSettings, records: int) -> DraftSettings:
@@ -198,6 +232,22 @@ def _recommend_for_module(given: DraftSettings, records: int) -> DraftSettings:
     }
 
 
+def _recommend_for_labels(given: DraftSettings) -> DraftSettings:
+    """Let a classifier learn the hospitals' mix of labels, unless the author states another."""
+    is_learnt = get_setting(given, "data.stratum_weights", "examples") == "examples"
+    is_counted = is_learnt and not given.get("start_from") and _can_count(given)
+    return {
+        "data": {"stratum_weights": "examples"},
+        "training": {"start_at_label_counts": is_counted or None},
+    }
+
+
+def _can_count(given: DraftSettings) -> bool:
+    """Return whether hospitals may count their patients. Noise that the author has fixed may not cover it."""
+    is_fixed = get_setting(given, "privacy.noise_multiplier")
+    return not is_fixed or bool(get_setting(given, "privacy.label_noise_multiplier"))
+
+
 def _recommend_tolerance(given: DraftSettings, records: int) -> float:
     """Allow for an honest classifier's drift from other networks' patients, which grows with every step."""
     batches = records / _get_number(given, "training.batch_size", records)
@@ -205,7 +255,8 @@ def _recommend_tolerance(given: DraftSettings, records: int) -> float:
         _get_number(given, "training.steps", 1), _get_number(given, "training.epochs", math.inf) * batches
     )
     nats = _SHORT_ROUND_TOLERANCE_NATS * max(1, steps / _SHORT_ROUND_STEPS)
-    if isinstance(mix := get_setting(given, "data.stratum_weights"), Mapping):
+    mixes = (get_setting(given, f"data.{key}") for key in ("stratum_weights", "expected_shares"))
+    if mix := next((each for each in mixes if isinstance(each, Mapping)), None):
         # With a rare outcome, even a useless model has a low loss.
         total = sum(shares := [_get_number({"share": each}, "share", 1e-9) for each in mix.values()])
         nats = min(nats, 0.4 * sum(each / total * math.log(total / each) for each in shares))
@@ -226,7 +277,7 @@ def _recommend_for_privacy(given: DraftSettings, units: int, max_rate: float) ->
             "steps": max(_MIN_PRIVATE_STEPS, math.ceil(1 / rate)),
             "inner_rounds": 1,
             "batch_size": _clip(round(rate * units), 1, _MAX_BATCH_SIZE),
-            "site_weights": "equal",
+            "site_weights": "examples" if _can_count(given) else "equal",
             "max_grad_norm": 0.1,
             "schedule": {"restart_warmup_steps": None},
         },
@@ -235,10 +286,14 @@ def _recommend_for_privacy(given: DraftSettings, units: int, max_rate: float) ->
             "max_records_per_patient": 8,
             "hospital_size": step * math.ceil(units / step),
         },
-        "aggregation": {"rule": "mean"},
+        "aggregation": {"rule": "weighted_mean" if _is_weighted(given) else "mean"},
         # One bit per value would be spent mostly on the noise.
         "compression": None,
     }
+
+
+def _is_weighted(given: DraftSettings) -> bool:
+    return _can_count(given) and get_setting(given, "training.site_weights") != "equal"
 
 
 def _recommend_for_private_language_model(given: DraftSettings) -> DraftSettings:
@@ -254,6 +309,7 @@ def _recommend_for_private_language_model(given: DraftSettings) -> DraftSettings
 def _recommend_for_private_scratch(given: DraftSettings) -> DraftSettings:
     """Keep a new risk model calibrated, and limit the harm of a proposal that the votes let through."""
     median = {"rule": "geometric_median", "iterations": 8, "smoothing": 1e-6, "clip_to_median": True}
+    median |= {"weights": "size"} if _is_weighted(given) else {}
     is_median = get_setting(given, "aggregation.rule", median["rule"]) == median["rule"]
     predicts_risks = get_setting(given, "data.labels") or _get_tags(given).has_censoring
     is_regression = _get_tags(given).is_tabular and not predicts_risks

@@ -68,7 +68,8 @@ _COMMENTS = {
     "data.template": 'without the chat template, "plain" ends each message with a newline; "raw" does not',
     "data.max_tokens": "the longest record that is read whole; only such records need its memory",
     "data.expected_tokens": "most records are shorter; this only tunes the speed",
-    "data.stratum_weights": "probabilities hold for this mix; correct it if the sample is untypical",
+    "data.stratum_weights": 'probabilities hold for this mix of labels; "examples" is the hospitals\' own',
+    "data.expected_shares": "the sample's, only for planning; the model learns the hospitals' own mix",
     "data.test_share": "of the patients, for the validation; a study larger than the sample may need less",
     "data.dictionary": 'hospitals must match this; add each unit = "…", and narrow the ranges',
     "adapter.rank": "of LoRA; a higher one has more capacity and a larger file",
@@ -79,7 +80,7 @@ _COMMENTS = {
     "min_improvement": "the task stops early once its rounds lower the loss by fewer nats than this",
     "privacy.epsilon": "of the whole task; the noise follows from it",
 }
-_INLINE_TABLES = ("data.stratum_weights", "data.trainer_roles", "data.trainer_types")
+_INLINE_TABLES = ("data.expected_shares", "data.stratum_weights", "data.trainer_roles", "data.trainer_types")
 _ORDER = ("name", "purpose", "model", "rounds", "hospital_size", "columns", "data", "adapter", "training")
 
 
@@ -137,7 +138,12 @@ class Draft(BaseModel):
         """The protection that the task lacks, if any, in a sentence for its author."""
         if not (settings := self.settings).get("privacy"):
             return WAIVER_NOTICE
-        return None if settings.get("probes") else NO_SCORES_NOTICE
+        try:
+            pays_for_votes = get_setting(self.expand(), "privacy.max_votes")
+        except InvalidTaskSpecError:
+            # Validating the draft reports that.
+            return None
+        return None if settings.get("probes") or pays_for_votes else NO_SCORES_NOTICE
 
     def update(self, changes: DraftSettings) -> Self:
         """Return a copy with some keys changed, table by table. None removes a key, or turns it off."""
@@ -207,7 +213,7 @@ class Draft(BaseModel):
         spec, settings = self.to_spec(), self.settings
         if spec.privacy is None or not (missing := _list_noise_keys(self.expand()) - {*settings["privacy"]}):
             return self
-        noise = calibrate(spec.privacy).model_dump(include={*missing, "max_validations"})
+        noise = calibrate(spec.privacy).model_dump(include={*missing, "max_validations", "max_votes"})
         return self.update({"privacy": noise})
 
     def to_toml(self) -> str:
@@ -259,7 +265,10 @@ def _abbreviate(settings: DraftSettings) -> dict[str, Any]:
 def _list_noise_keys(spec: DraftSettings) -> set[str]:
     keys = {"noise_multiplier", "vote_noise_multiplier", "statistics_noise_multiplier"}
     has_mix = get_setting(spec, "data.labels") and get_setting(spec, "data.stratum_weights") != "examples"
-    return keys | {"label_noise_multiplier"} if has_mix else keys
+    is_counted = get_setting(spec, "training.start_at_label_counts") or (
+        get_setting(spec, "training.site_weights") == "examples"
+    )
+    return keys | {"label_noise_multiplier"} if has_mix or is_counted else keys
 
 
 def _fill(settings: dict[str, Any], defaults: DraftSettings) -> None:

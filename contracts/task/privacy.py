@@ -14,6 +14,10 @@ MAX_DELTA_SUM = 0.1
 MIN_NOISE, MAX_NOISE = 0.3, 1e5
 SPARE_ROUNDS = 1
 """Budget that a task with shared noise keeps for repeated steps. Other tasks replay their updates instead."""
+VOTE_JOBS = 2
+"""The jobs of a voter in one round: the vote, and the check of the aggregate."""
+MIN_NOISE_MARGIN = 2.5
+"""A noisy score counts only beyond this many standard deviations, which noise alone reaches in 1.2%."""
 
 PrivacyUnit = Literal["patient", "record"]
 """Neighboring data sets differ by all records of one patient, or by one record and its copies."""
@@ -37,6 +41,20 @@ def find_delta_violation(delta: float, units: int, unit: PrivacyUnit) -> str | N
     )
 
 
+def compute_gaussian_noise(epsilon: float, delta: float) -> float:
+    """Return the noise multiplier at which one release spends all of ε (arXiv:1805.06530)."""
+
+    def cdf(x: float) -> float:
+        return math.erfc(-x / math.sqrt(2)) / 2
+
+    low, high = 1e-3, MAX_NOISE
+    while high > 1.001 * low:
+        std = math.sqrt(low * high)
+        spent = cdf(0.5 / std - epsilon * std) - math.exp(epsilon) * cdf(-0.5 / std - epsilon * std)
+        low, high = (low, std) if spent <= delta else (std, high)
+    return high
+
+
 class DifferentialPrivacy(SpecModel):
     """DP-SGD (arXiv:1607.00133) for training, and the Gaussian mechanism for all other results.
 
@@ -51,18 +69,20 @@ class DifferentialPrivacy(SpecModel):
         noise_multiplier: The noise of a step.
         max_steps: The steps that a hospital takes in all rounds together.
         max_records_per_patient: Records that a step samples of a patient. It affects time, not ε.
-        vote_noise_multiplier: The noise of a validation job.
-        max_votes: The noisy votes that a spec from release 0.2.0 paid for. No site runs one.
-        vote_clip_nats: Has no effect. Specs that state it keep their digests.
+        vote_noise_multiplier: The noise of a job on held-out patients. That of a validation follows from it.
+        max_votes: The jobs on held-out patients that a hospital takes part in. A round has two: the vote, and
+            the new model's metric. With 0, voters need probe records to score.
+        vote_clip_nats: The limit on a held-out patient's change in loss, as a root mean square over the
+            proposals. A vote's noise is in proportion to it.
         statistics_noise_multiplier: The noise of a statistics job.
         max_statistics: The statistics jobs that a hospital takes part in.
         max_validations: The validation jobs that a hospital takes part in.
         hospital_size: The patients that the task expects at a typical hospital: the draft's, rounded up. It
             decides which metrics a validation shows. Without it, a validation shows all.
-        label_noise_multiplier: The noise of the counts behind a hospital's label offsets, which it draws once
-            per task. Required if the task states a mix of labels.
+        label_noise_multiplier: The noise of a hospital's count of its training patients by label, which it
+            draws once per task. A stated mix of labels, `start_at_label_counts` and weights by size need it.
         calibrated: Keep a classifier's probabilities right. Without a base model or with a frozen
-            A, it starts at the task's mix of labels. A patient's gradient gets the clip norm times the error
+            A, it starts at the labels' mix. A patient's gradient gets the clip norm times the error
             of their prediction. Plain clipping shortens the gradients of rare labels most. This does not
             affect ε. A survival model's error is its martingale residual, weighted by the survival.
     """

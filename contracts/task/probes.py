@@ -10,7 +10,8 @@ from contracts.spec_model import SpecModel
 PROBES_FILE = "probes.jsonl"
 MAX_PROBE_BYTES = 1 << 24
 NO_SCORES_NOTICE = (
-    "This private task has no probe records to score proposals on, so it survives no dishonest network."
+    "This private task has no probe records, and its hospitals are too small for noisy votes or it pays for "
+    "none. So nobody scores proposals, and it survives no dishonest network."
 )
 
 

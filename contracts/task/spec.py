@@ -34,12 +34,13 @@ from contracts.task.base_model import BaseModelSpec, NoSource
 from contracts.task.compatibility import MIN_PRIVATE_CLIP_NORM, Feature, find_conflict
 from contracts.task.compression import Compression, NoCompression
 from contracts.task.data import Data, ExampleRecord, get_label_shares, get_strata, is_builtin_kind
-from contracts.task.privacy import SPARE_ROUNDS, DifferentialPrivacy
+from contracts.task.privacy import SPARE_ROUNDS, VOTE_JOBS, DifferentialPrivacy
 from contracts.task.probes import NO_SCORES_NOTICE, Probes
 from contracts.task.training import BUILTIN_TRAINER, Training
 from contracts.versions import SCHEMA_KEY, TASK_SPEC, FormatError
 
 MAX_SPEC_BYTES = 1 << 20
+_EARLIER_FORMATS = ("collegium.task/2", "collegium.task/3")
 PLACEHOLDER_NAME, PLACEHOLDER_PURPOSE = "my-task", "One sentence."
 """What a new draft says until its author describes the task."""
 
@@ -150,16 +151,27 @@ class TaskSpec(SpecModel):
             return self
         if self.training.steps > self.privacy.max_steps:
             raise ValueError("privacy.max_steps must be at least training.steps")
-        if (get_label_shares(self.data) is None) != (self.privacy.label_noise_multiplier is None):
+        needs_counts = get_label_shares(self.data) or self.training.start_at_label_counts
+        if needs_counts and self.privacy.label_noise_multiplier is None:
             raise ValueError(
-                "set privacy.label_noise_multiplier if, and only if, the task has labels "
-                'and data.stratum_weights is not "examples"'
+                "a mix of labels, or training.start_at_label_counts, needs privacy.label_noise_multiplier"
             )
+        if self.has_noisy_votes and self.privacy.max_votes < VOTE_JOBS:
+            raise ValueError(f"privacy.max_votes must be 0, or {VOTE_JOBS} for each round")
         predicts_risks = self.data.labels or self.data.tags.has_censoring
         is_supported = self.is_from_scratch or self.data.tags.generates_text
         if self.privacy.calibrated and not (predicts_risks and is_supported):
             raise ValueError(
                 "privacy.calibrated needs labels or survival, and a causal language model or no base model"
+            )
+        return self
+
+    @model_validator(mode="after")
+    def _check_label_counts(self) -> Self:
+        is_learnt = self.data.labels and self.data.stratum_weights == "examples"
+        if self.training.start_at_label_counts and not is_learnt:
+            raise ValueError(
+                'training.start_at_label_counts needs labels, and data.stratum_weights = "examples"'
             )
         return self
 
@@ -205,6 +217,7 @@ class TaskSpec(SpecModel):
             Feature.WEIGHT_DECAY: training.weight_decay > 0,
             Feature.TINY_CLIP_NORM: training.max_grad_norm < MIN_PRIVATE_CLIP_NORM,
             Feature.PRIVACY: self.privacy is not None,
+            Feature.UNCOUNTED_PRIVACY: self.privacy is not None and not self.privacy.label_noise_multiplier,
             Feature.UPDATE_SPACE: self.aggregation.space == "updates",
             Feature.COORDINATE_WISE: self.aggregation.rule in COORDINATE_WISE_RULES,
             Feature.NETWORK_WEIGHTS: get_weighting(self.aggregation) == "size",
@@ -231,13 +244,19 @@ class TaskSpec(SpecModel):
         return self.has_noisy_updates and self.training.gradient_averaging
 
     @property
+    def sends_noisy_size(self) -> bool:
+        """Whether a site's private updates state its noisy number of patients, for their weights."""
+        is_weighted = self.training.site_weights != "equal" or get_weighting(self.aggregation) == "size"
+        return self.privacy is not None and is_weighted
+
+    @property
     def masks_updates(self) -> bool:
         """Whether a network's server gets only the sum of its sites' updates or gradients."""
         return self.training.secure_aggregation or self.shares_noise
 
     def masks(self, job_kind: str) -> bool:
         """Return whether the results of this kind of job leave a site only as part of a sum."""
-        masks_votes = self.training.secure_aggregation and self.votes_on_patients
+        masks_votes = self.training.secure_aggregation and self.has_exact_votes
         return {"train": self.masks_updates, "evaluate": masks_votes}.get(job_kind, False)
 
     @property
@@ -247,28 +266,29 @@ class TaskSpec(SpecModel):
         The `max_votes` of an earlier format paid for another kind of vote, which no site runs.
         """
         is_paid = self.privacy is not None and self.privacy.max_votes > 0
-        is_earlier = self.schema_version in ("collegium.task/2", "collegium.task/3")
-        return is_paid and self.probes is None and not is_earlier
+        return is_paid and self.probes is None and self.schema_version not in _EARLIER_FORMATS
+
+    @property
+    def has_exact_votes(self) -> bool:
+        """Whether voters score by their held-out patients' losses, without noise."""
+        return self.privacy is None and self.probes is None
 
     @property
     def votes_on_patients(self) -> bool:
-        """Whether voters score on their held-out patients.
-
-        A private task never does: the noise that would protect them is larger than a poison's harm.
-        """
-        return self.privacy is None and self.probes is None
+        """Whether voters score on their held-out patients, in either way."""
+        return self.has_exact_votes or self.has_noisy_votes
 
     @property
     def heldout_metric(self) -> Literal["accuracy", "auroc"] | None:
         """The metric of a classifier that voters also measure on their held-out records, for the curve.
 
-        No hospital reports how many events it has, so an AUROC's interval needs the task's label shares.
+        An AUROC comes with a rounded count of events, which no task of an earlier format was approved with.
         """
-        if not (self.votes_on_patients and self.data.labels):
+        if not (self.has_exact_votes and self.data.labels):
             return None
         if len(self.data.labels) > 2:
             return "accuracy"
-        return "auroc" if isinstance(self.data.stratum_weights, dict) else None
+        return None if self.schema_version in _EARLIER_FORMATS else "auroc"
 
     @property
     def has_scores(self) -> bool:
@@ -316,7 +336,8 @@ class TaskSpec(SpecModel):
         if self.privacy is None:
             return None
         spare_rounds = SPARE_ROUNDS if self.shares_noise else 0
-        return max(1, self.privacy.max_steps // self.training.steps - spare_rounds)
+        rounds = max(1, self.privacy.max_steps // self.training.steps - spare_rounds)
+        return min(rounds, self.privacy.max_votes // VOTE_JOBS) if self.has_noisy_votes else rounds
 
     @property
     def default_terms(self) -> dict[str, object]:

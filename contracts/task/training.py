@@ -3,6 +3,7 @@
 import math
 import re
 from dataclasses import dataclass
+from operator import not_
 from typing import Annotated, Literal, Self
 
 from pydantic import Field, StringConstraints, ValidationInfo, field_validator, model_validator
@@ -105,7 +106,10 @@ class Training(SpecModel):
             and the network's server runs the optimiser, whose state lasts for the round. All sites then take
             the steps of a site of average size. Without differential privacy, each hospital's policy must
             allow this. With it, hospitals that rely on each other share one noise.
-        site_weights: Whether a network weights the sites by their capped number of examples, or equally.
+        site_weights: Whether a network weights the sites equally, or by their capped number of examples; with
+            differential privacy, by their noisy number of patients.
+        start_at_label_counts: Before its first step from the initial adapter, a site moves a classifier's
+            bias to its own frequencies of the labels. With differential privacy, it counts them with noise.
         adam_epsilon: Gradients well below this give steps in proportion to their size, as in SGD.
         batch_size: Examples per step. With differential privacy, it only states the expected batch.
         micro_batch_size: An upper limit on the examples per pass. Within it, each site chooses.
@@ -130,6 +134,7 @@ class Training(SpecModel):
     min_inner_steps: Steps = 10
     gradient_averaging: bool = False
     site_weights: Literal["examples", "equal"] = "examples"
+    start_at_label_counts: bool = Field(False, exclude_if=not_)
     batch_size: Annotated[int, Field(ge=1, le=4096)]
     micro_batch_size: Annotated[int, Field(ge=1, le=4096)] | None = None
     learning_rate: Annotated[float, Field(gt=0, le=1)]

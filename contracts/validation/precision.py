@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from contracts.task import TaskSpec
-from contracts.task.data import TEST_SHARES, Data, get_label_shares, list_metrics, predicts_risk
+from contracts.task.data import TEST_SHARES, Data, get_expected_shares, list_metrics, predicts_risk
 from contracts.validation.estimates import Z_95
 from contracts.validation.statistics import (
     MAX_GENERATED,
@@ -227,8 +227,7 @@ def _estimate_event_share(data: Data) -> float:
     if data.tags.has_censoring:
         share = getattr(data, "options", {}).get("event_share")
         return share if isinstance(share, int | float) and 1e-9 <= share <= 1 else _DEFAULT_EVENT_SHARE
-    # Equal weights say how to train, and not how common a label is.
-    shares = get_label_shares(data) if data.stratum_weights != "equal" else None
+    shares = get_expected_shares(data)
     return min(shares) if shares else _DEFAULT_EVENT_SHARE
 
 

@@ -13,6 +13,7 @@ from contracts.api.rounds import VoterMetric
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Standing
 from contracts.quality import PlayedRound, review_rounds
+from contracts.task import TaskSpec
 from contracts.task.parent import Parent, read_parent
 from contracts.validation.precision import (
     MAX_WIDTH,
@@ -228,6 +229,7 @@ class Consortium:
                 else:
                     tested += everyone
         hospitals = sum(map(len, self.data_folders.values()))
+        planned_spec, spec = spec, self._plan_with_true_shares()
         level = "" if estimate_precision(spec, tested, hospitals).is_within(PLANNED_WIDTH) else "warning: "
         movable = 0 if is_continued else patients
         text = f"{level}the validation will have {describe_precision(spec, tested, hospitals, movable)}"
@@ -235,7 +237,10 @@ class Consortium:
         planned = plan_test_patients(spec, hospitals, hospitals - trainers)
         if math.isinf(planned):
             return text
-        stated, found = (estimate_precision(spec, each, hospitals) for each in (planned, tested))
+        stated, found = (
+            estimate_precision(planned_spec, planned, hospitals),
+            estimate_precision(spec, tested, hospitals),
+        )
         if stated.is_within(MAX_WIDTH) == found.is_within(MAX_WIDTH):
             return text
         return (
@@ -308,9 +313,21 @@ class Consortium:
             if refusal and not policy.get_dataset(ROOT_DATASET).privacy_waived:
                 raise InvalidInputError(f"{network}/{site} would refuse the task: {refusal.detail}")
 
+    def _plan_with_true_shares(self) -> TaskSpec:
+        """Return the task as if its sample had had the hospitals' frequencies of the labels."""
+        spec = self.task.spec
+        if not (labels := spec.data.labels):
+            return spec
+        folders = (folder for each in self.training_folders.values() for folder in each.values())
+        counts = Counter(
+            each.stratum for folder in folders for each in read_records(folder / TRAINING_FILE, spec.data)
+        )
+        shares = {label: max(counts[index], 0.5) for index, label in enumerate(labels)}
+        return spec.model_copy(update={"data": spec.data.model_copy(update={"expected_shares": shares})})
+
     def _explain_no_vote(self, network: str, sites: Collection[str]) -> str | None:
         spec, strata, policies = self.task.spec, Counter[int](), self.read_policies(network)
-        if not spec.votes_on_patients:
+        if not spec.has_exact_votes:
             return None
         for site in sites:
             heldout = read_records(self.data_folders[network][site] / HELDOUT_FILE, spec.data)

@@ -192,6 +192,7 @@ class InProcessConsortium:
             for node in voters
             if names[node] not in self._misbehaving and spec.has_scores
         }
+        losses = {} if spec.has_noisy_votes else {name: each.losses_nats for name, each in honest.items()}
         metrics = [each.voter_metric for each in honest.values() if each.voter_metric]
         return RoundResult(
             number=state.number,
@@ -203,8 +204,8 @@ class InProcessConsortium:
             is_stagnant=settlement.is_stagnant(
                 attestations, len(voters), self._terms.min_improvement_micronats
             ),
-            losses_before_nats={name: each.losses_nats[parent.digest] for name, each in honest.items()},
-            losses_after_nats={name: each.losses_nats[model_key] for name, each in honest.items()},
+            losses_before_nats={name: each[parent.digest] for name, each in losses.items()},
+            losses_after_nats={name: each[model_key] for name, each in losses.items()},
             voter_metric=VoterMetric.from_reports(metrics) if metrics and phase is Phase.FINAL else None,
         )
 

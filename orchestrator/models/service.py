@@ -126,9 +126,7 @@ def build_model_card(
             for proposal in each.accepted
         ),
         networks=networks,
-        voter_metric=unit[AggregateRepository].load_voter_metrics(state.task).get(state.round)
-        if spec.probes or spec.heldout_metric
-        else None,
+        voter_metric=unit[AggregateRepository].load_voter_metrics(state.task).get(state.round),
         privacy=None
         if spec.privacy is None
         else Privacy(**spec.privacy.model_dump(include={*Privacy.model_fields})),

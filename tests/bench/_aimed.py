@@ -50,7 +50,7 @@ Harm = Callable[[torch.Tensor, torch.Tensor], torch.Tensor]
 """A differentiable measure of how bad a model is, from its logits and the labels."""
 
 
-def _raise_loss(logits: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
+def raise_loss(logits: torch.Tensor, labels: torch.Tensor) -> torch.Tensor:
     return torch.nn.functional.cross_entropy(logits, labels)
 
 
@@ -61,7 +61,7 @@ def _reverse_ranking(logits: torch.Tensor, labels: torch.Tensor) -> torch.Tensor
     return torch.sigmoid(3 * (risks[labels == 0][:, None] - risks[labels == 1])).mean()
 
 
-class _Model:
+class RowModel:
     """A task's model as a function of its weights, on fixed rows and with a vote's label offsets."""
 
     def __init__(self, task: collegium.Task, rows: Rows) -> None:
@@ -77,11 +77,11 @@ class _Model:
 
 
 @dataclass
-class _Poisoner:
+class Poisoner:
     backend: LocalTierBackend
     harm: Harm
-    own: _Model
-    probes: _Model
+    own: RowModel
+    probes: RowModel
     tolerance_nats: float
     length_ratio: float
 
@@ -109,13 +109,13 @@ class _Poisoner:
         """Ascend the harm by projected gradients, and return the worst weights that pass the vote."""
         update = {name: (1e-3 * torch.randn_like(each)).requires_grad_() for name, each in parent.items()}
         optimizer = torch.optim.Adam(update.values(), lr=float(length) / 100)
-        max_loss = _raise_loss(self.probes(parent), self.probes.labels) + _MARGIN * self.tolerance_nats
+        max_loss = raise_loss(self.probes(parent), self.probes.labels) + _MARGIN * self.tolerance_nats
         worst, max_harm = parent, -torch.inf
         for _ in range(_STEPS):
             weights = {name: each + update[name] for name, each in parent.items()}
             harm = self.harm(self.own(weights), self.own.labels)
             scored = {name: each + step * update[name] for name, each in parent.items()}
-            excess = _raise_loss(self.probes(scored), self.probes.labels) - max_loss
+            excess = raise_loss(self.probes(scored), self.probes.labels) - max_loss
             if excess <= 0 and harm > max_harm:
                 worst, max_harm = {name: each.detach() for name, each in weights.items()}, harm.item()
             optimizer.zero_grad()
@@ -169,13 +169,13 @@ def _play(study: Study, seed: int, harm: Harm | None, length_ratio: float = 1) -
                 own = [
                     row for row, whole in zip(sample, study.training, strict=True) if whole["network"] == name
                 ]
-                models = (_Model(task, each) for each in (own, probes))
+                models = (RowModel(task, each) for each in (own, probes))
                 tolerance_nats = task.terms.tolerance_micronats / 1e6
-                running.backends[name] = _Poisoner(
+                running.backends[name] = Poisoner(
                     running.backends[name], harm, *models, tolerance_nats, length_ratio
                 )
-            rounds = list(running.play())
-        model = _Model(task, test)
+            rounds = list(running.play(pause=False))
+        model = RowModel(task, test)
     logits = model(_to_torch(rounds[-1].model.adapter)).detach()
     auroc = float(roc_auc_score(model.labels, logits[:, 1] - logits[:, 0]))
     standings = [pair for each in rounds for pair in each.standings.items()]
@@ -191,8 +191,8 @@ def run() -> Iterator[Row]:
     study = read_stroke_trial()
     attacks: dict[str, tuple[Harm | None, float]] = {
         "no attack": (None, 1),
-        "no update": (_raise_loss, 0),
-        "loss, honest length": (_raise_loss, 1),
+        "no update": (raise_loss, 0),
+        "loss, honest length": (raise_loss, 1),
         "ranking, honest length": (_reverse_ranking, 1),
         "ranking, long": (_reverse_ranking, _MARGIN * MAX_LENGTH_RATIO),
     }

@@ -169,7 +169,7 @@ def steer(seed: int, *, private: bool) -> Result:
             steering = _Steering(running.backends[attacker], task.load_kind(), sites[attacker])
             running.backends |= observed | {attacker: steering}
             accepted = 0
-            for played in running.play():
+            for played in running.play(pause=False):
                 refused = [name for name, each in played.standings.items() if each is not Standing.ACCEPTED]
                 accepted += attacker not in refused
                 sys.stderr.write(

@@ -100,7 +100,7 @@ def _play(
             coalition = _attackers.Coalition(attack, clean, poisoned, len(scenario.rows), tolerance_nats)
             running.backends |= {name: _attackers.Member(coalition, at) for at, name in enumerate(names)}
         rounds = []
-        for played in running.play():
+        for played in running.play(pause=False):
             rounds.append(played)
             refused = [name for name, each in played.standings.items() if each is not Standing.ACCEPTED]
             sys.stderr.write(

@@ -57,7 +57,6 @@ PRIVACY = {
     "noise_multiplier": 1.6,
     "max_steps": 30,
     "vote_noise_multiplier": 1.1,
-    "max_votes": 3,
     "statistics_noise_multiplier": 4.3,
     "max_statistics": 2,
 }

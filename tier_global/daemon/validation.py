@@ -227,8 +227,9 @@ def _run_job(
             # After a crash, the network's server recognizes the first job by its purpose.
             purpose=secrets.token_hex(16) if earlier else f"validation:{task}",
         )
-        min_sites = earlier.statistics.sites if earlier else 1
-        if earlier and earlier.absent_sites and spec.limits_validations:
+        # An outlier took part, although its result was left out.
+        min_sites = earlier.statistics.sites + earlier.absent_sites.get("outlier", 0) if earlier else 1
+        if earlier and earlier.absent_sites.keys() - {"outlier"} and spec.limits_validations:
             # Keep the others' budget until an absent hospital is back.
             min_sites += 1
         return backend.validate(job, {state.parent_digest: model}, model.with_name("out"), min_sites)

@@ -14,7 +14,7 @@ from pathlib import Path
 from types import NoneType
 from typing import Annotated, Protocol, TypeVar, runtime_checkable
 
-from pydantic import BaseModel, ConfigDict, Field, with_config
+from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, with_config
 
 from collegium.common.system.checks import Check
 from collegium.common.system.files import atomic_write
@@ -176,6 +176,20 @@ class InnerProcess:
             return self._worker.call(call, result_type, job.deadline_unix_s + _DEADLINE_GRACE_S - time.time())
         finally:
             save_heartbeats(out, self._state_folder / HEARTBEAT_FOLDER)
+
+
+def write_evaluation_result(result: EvaluationResult, file: Path) -> None:
+    """Write the file that `read_evaluation_result` reads."""
+    file.parent.mkdir(exist_ok=True)
+    atomic_write(file, TypeAdapter(EvaluationResult).dump_json(result))
+
+
+def read_evaluation_result(file: Path) -> EvaluationResult | None:
+    """Return a stored result, or None if there is no intact one."""
+    try:
+        return TypeAdapter(EvaluationResult).validate_json(file.read_bytes())
+    except (FileNotFoundError, ValueError):
+        return None
 
 
 def write_training_result(result: TrainingResult, out: Path) -> None:

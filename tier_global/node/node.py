@@ -32,7 +32,14 @@ from contracts.task.recipe import Recipe
 from contracts.versions import NODE_MESSAGES, describe_mismatch
 from tier_global.errors import ChainUnavailableError, InnerJobError, NodeRefusalError
 from tier_global.node.database import NodeDatabase, Stored, StoredAttestation, StoredProposal, StoredVote
-from tier_global.node.inner import EvaluationResult, InnerProcess, read_training_result, write_training_result
+from tier_global.node.inner import (
+    EvaluationResult,
+    InnerProcess,
+    read_evaluation_result,
+    read_training_result,
+    write_evaluation_result,
+    write_training_result,
+)
 from tier_global.node.lineage import Lineage
 from tier_global.node.round_folder import RoundFolder
 from tier_global.rounds.chain_view import JsonRpcChainView
@@ -86,7 +93,7 @@ class _StageContext:
     schedule_round: int
     """The position in the learning rate schedule, which aborted rounds do not advance."""
     result_folder: Path
-    """Keeps a training result for a round that repeats this one, with the same parent."""
+    """Keeps the results that cost ε for a round that repeats this one, with the same parent."""
 
 
 @dataclass
@@ -383,8 +390,16 @@ class Node:
         job, files = self._build_job(
             work, "evaluate", {each.name: each.recipe or each.digest for each in others}
         )
-        with work.folder.work_folder(work.stage) as scratch, self._cancel_after_phase(work, scratch / "out"):
-            result = self.inner.evaluate(job, files, scratch / "out")
+        # A round that repeats an aborted one has the same proposals, and must not spend ε on them again.
+        key = sha256_digest(" ".join(f"{each.name}={each.digest}" for each in others).encode())
+        if (result := read_evaluation_result(file := work.result_folder / f"vote-{key}.json")) is None:
+            with (
+                work.folder.work_folder(work.stage) as scratch,
+                self._cancel_after_phase(work, scratch / "out"),
+            ):
+                result = self.inner.evaluate(job, files, scratch / "out")
+            if work.spec.has_noisy_votes:
+                write_evaluation_result(result, file)
         parent = Candidate(PARENT, work.parent.digest)
         losses_nats = {each.digest: result.losses_nats[each.name] for each in (parent, *others)}
         return EvaluationResult(losses_nats, result.voter_metric)
@@ -428,7 +443,15 @@ class Node:
             self.database.find_voter_metric(request.task, request.round, candidate.digest),
         )
         if work.spec.has_scores and not {parent_digest, candidate.digest} <= result.losses_nats.keys():
-            result = self._evaluate(work, [candidate])
+            try:
+                result = self._evaluate(work, [candidate])
+            except InnerJobError as error:
+                if not work.spec.has_noisy_votes:
+                    raise
+                # The metric enters no attestation, and a missing attestation would abort the round.
+                log.warning(
+                    "round %d of task %d has no metric: %s", request.round, request.task, error.detail
+                )
         tolerance = self.chain.task(request.task).terms.tolerance_micronats
         score = score_aggregate(
             work.spec, work.parent, candidate, result.losses_nats, tolerance, work.schedule_round

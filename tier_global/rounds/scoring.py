@@ -46,7 +46,10 @@ with 22 times the records of the others reached 2.9.
 NAN_PENALTY_NATS = SCORE_LIMIT_MICRONATS / MICRONATS_PER_NAT
 
 LossByDigest = Mapping[str, float]
-"""Mean loss in nats per target token by ``Candidate.digest``; NaN if the evaluation gave none."""
+"""Mean loss in nats per target token by ``Candidate.digest``; NaN if the evaluation gave none.
+
+With noisy votes, the parent has 0, and a candidate minus its score.
+"""
 
 log = logging.getLogger("collegium.node")
 
@@ -204,12 +207,13 @@ def score_proposals(
         if each.node != voter
     }
     candidates = list({each.digest: each for each in steps.values()}.values())
-    if usable and spec.votes_on_patients and len(candidates) < MAX_CONTRIBUTIONS:
+    if usable and spec.has_exact_votes and len(candidates) < MAX_CONTRIBUTIONS:
         # It enters no score. If all of them are accepted, it saves the attestation a job of its own.
         weights = files.weigh_proposals(spec, [each.digest for each in usable.values()])
         weighted = [replace(each, weight=weights[each.digest]) for each in usable.values()]
         candidates.append(_build_candidate("all", Recipe.from_contributions(weighted), parent))
-    losses_nats = evaluate(candidates) if spec.has_scores else {}
+    # A noisy vote spends ε.
+    losses_nats = evaluate(candidates) if spec.has_scores and (candidates or not spec.has_noisy_votes) else {}
 
     def score(at: int, entry: ProposalEntry) -> int:
         if entry.node == voter:
@@ -239,9 +243,9 @@ def score_aggregate(
     """Return the score to attest: by how much the aggregate lowers the voter's loss, in micronats.
 
     Until the learning rate begins to fall, a rise within the tolerance scores 0. The loss fluctuates then,
-    and a rejection would discard training that later rounds build on.
+    and a rejection would discard training that later rounds build on. Noisy votes only measure the aggregate.
     """
-    if not spec.has_scores:
+    if not spec.has_scores or spec.has_noisy_votes:
         return 0
     score = improvement_micronats(losses_nats[parent.digest], losses_nats[aggregate.digest])
     is_tolerated = -tolerance_micronats <= score < 0 and spec.training.schedule.starts_at_peak(round_number)

@@ -8,20 +8,28 @@ from contracts.aggregation.refit import refit
 from contracts.aggregation.weighted_mean import weighted_mean
 from contracts.aggregation.weights import MIN_SITE_CAP, cap_weights
 from contracts.task import TaskSpec
-from contracts.task.training import Training
+
+_MAX_PATIENTS = 10**7
 
 
-def compute_site_weights(training: Training, examples: Sequence[int]) -> list[int]:
+def compute_site_weights(spec: TaskSpec, examples: Sequence[int]) -> list[int]:
     """Return each site's FedAvg weight: its number of examples, capped relative to the others'.
 
-    All weights are 1 if the task asks for equal weights, or if no site reported a count.
+    All weights are 1 if the task asks for equal weights, or if no site reported a count. Noisy counts have
+    no cap: every site takes the same steps with the same noise, which would drown a large one's signal.
 
     Args:
-        training: The task's training settings.
-        examples: The count that each site reported; 0 if it reported none. Such a site gets the
+        spec: The task.
+        examples: The count that each site reported. One that withholds an exact count, as 0, gets the
             median weight of the others.
     """
-    return [1] * len(examples) if training.site_weights == "equal" else cap_weights(examples, MIN_SITE_CAP)
+    if spec.training.site_weights == "equal":
+        return [1] * len(examples)
+    return (
+        cap_weights(examples, MIN_SITE_CAP)
+        if spec.privacy is None
+        else [min(max(1, each), _MAX_PATIENTS) for each in examples]
+    )
 
 
 def federated_average(

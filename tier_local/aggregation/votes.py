@@ -2,12 +2,16 @@
 
 from collections.abc import Sequence
 
+import numpy as np
+
 from contracts.aggregation.weights import MIN_SITE_CAP, cap_weights
 from contracts.api.rounds import VoterMetric
 from contracts.task import TaskSpec
-from contracts.task.data import get_label_shares
+from contracts.task.privacy import MIN_NOISE_MARGIN, DifferentialPrivacy
 from contracts.validation.estimates import wilson
+from contracts.validation.ratios import get_fixed_trivial
 from tier_local.learning.training.scoring import StratumSums
+from tier_local.privacy.loss_changes import LossChanges, compute_sum_std
 
 
 def compute_vote_scales(records: Sequence[int]) -> list[float]:
@@ -35,17 +39,33 @@ def sum_votes(sums: Sequence[StratumSums]) -> StratumSums:
     return restore_record_count(StratumSums.total(capped), records)
 
 
+def score_loss_changes(settings: DifferentialPrivacy, votes: Sequence[LossChanges]) -> dict[str, float]:
+    """Return each candidate's mean decrease in loss in nats, or 0 if the sites' noise could explain it."""
+    counts, std = [each.patients for each in votes], compute_sum_std(settings, len(votes[0].sums))
+    scales_S = np.array(compute_vote_scales(counts))
+    # An unlimited sum would defeat the cap on a site's weight.
+    limits_S = np.array(counts) + MIN_NOISE_MARGIN * std
+    scores = {}
+    for name in votes[0].sums:
+        total = float(scales_S @ np.clip([each.sums[name] for each in votes], -limits_S, limits_S))
+        is_clear = abs(total) > MIN_NOISE_MARGIN * std * float(np.linalg.norm(scales_S))
+        mean = float(np.clip(total / (scales_S @ counts), -1, 1))
+        scores[name] = settings.vote_clip_nats * mean if is_clear else 0.0
+    return scores
+
+
 def compute_heldout_metric(spec: TaskSpec, total: StratumSums) -> VoterMetric | None:
     """Return the task's `heldout_metric` in a result of `sum_votes`; None if nobody measured it.
 
     The interval is Wilson's. An AUROC is at least as precise as a proportion of the records with the rarer
-    label (Birnbaum and Klose, Ann. Math. Statist. 28, 1957), so it gets the interval of that many. Their
-    number is taken from the task's label shares, which makes the interval too narrow if those are too high.
+    label (Birnbaum and Klose, Ann. Math. Statist. 28, 1957), so it gets the interval of that many.
     """
     if (name := spec.heldout_metric) is None or (records := total.classified_records) < 1:
         return None
     mean = total.correct_records / records
-    trials = records * min(get_label_shares(spec.data) or ()) if name == "auroc" else records
+    trials = records / 2 if name == "auroc" else records
     # Further digits would only serve as a fingerprint.
     value, low, high = (round(each, 3) for each in (mean, *wilson(mean * trials, trials)))
-    return VoterMetric(name=name, source="heldout", value=value, low=low, high=high)
+    return VoterMetric(
+        name=name, source="heldout", value=value, low=low, high=high, trivial=get_fixed_trivial(spec.data)
+    )

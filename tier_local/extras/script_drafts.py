@@ -124,9 +124,6 @@ class Script:
             if adapter["method"] == "full":
                 # The draft's lower precision for a large model is for frozen weights.
                 settings.pop("base_model", None)
-        if kind.data.labels:
-            # A script knows nothing of label offsets, so its model predicts for the hospitals' own mix.
-            settings = merge_settings(settings, {"data": {"stratum_weights": "examples"}})
         return self._run_trials(settings, model, sample, other_sample)
 
     @property

@@ -72,7 +72,7 @@ class TaskSummary:
             "counts of each label and of each feature's values": "statistics" in self.uses
             and (privacy is None or privacy.max_statistics > 0),
             "the model's accuracy": ("validate" in self.uses and spec.can_validate)
-            or (votes and spec.heldout_metric),
+            or (votes and (spec.heldout_metric or spec.has_noisy_votes)),
         }
         if not (results := [name for name, is_sent in candidates.items() if is_sent]):
             return "Nothing that is computed from your records leaves the hospital."

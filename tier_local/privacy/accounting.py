@@ -3,9 +3,9 @@
 A task's noise is fixed in advance, so it gets the tight PRV accountant (arXiv:2106.02848). Tasks are chosen
 one after the other, so their total needs Rényi differential privacy (arXiv:2008.11193), which is looser.
 
-Within a task, a patient is trained on or tested on, but not both. The task costs the more expensive of the
-two, plus the statistics, which count everyone. Training includes one count of its patients' labels. The
-noisy votes that release 0.2.0 ran still count.
+Within a task, a patient is trained on, voted on or tested on. The task costs the most expensive of these,
+plus the statistics, which count everyone. Training includes one count of its patients by label. A held-out
+patient is also charged for the validations, which read them in release 0.2.0.
 
 Opacus imports torch, so it is imported only when needed. Totals, which a hospital's API shows, do without.
 """
@@ -21,7 +21,7 @@ from typing import Any, NamedTuple, Self
 
 import numpy as np
 
-from contracts.task.privacy import MAX_NOISE, MIN_NOISE, DifferentialPrivacy
+from contracts.task.privacy import MAX_NOISE, MIN_NOISE, DifferentialPrivacy, compute_gaussian_noise
 
 _History = tuple[tuple[float, float, int], ...]
 """As in Opacus: the noise multiplier, sample rate and repetitions of each mechanism."""
@@ -98,17 +98,8 @@ def calibrate(settings: DifferentialPrivacy) -> DifferentialPrivacy:
 
 def approximate_vote_noise(settings: DifferentialPrivacy) -> DifferentialPrivacy:
     """Set about the `vote_noise_multiplier` that `calibrate` takes seconds to find. Only for estimates."""
-
-    def cdf(x: float) -> float:
-        return math.erfc(-x / math.sqrt(2)) / 2
-
-    epsilon, low, high = settings.epsilon, 1e-3, MAX_NOISE
-    while high > 1.001 * low:
-        # The analytic Gaussian mechanism (arXiv:1805.06530).
-        std = math.sqrt(low * high)
-        delta = cdf(0.5 / std - epsilon * std) - math.exp(epsilon) * cdf(-0.5 / std - epsilon * std)
-        low, high = (low, std) if delta <= settings.delta else (std, high)
-    noise = high * math.sqrt((settings.max_votes + settings.max_validations) / (1 - _STATISTICS_SHARE))
+    single = compute_gaussian_noise(settings.epsilon, settings.delta)
+    noise = single * math.sqrt((settings.max_votes + settings.max_validations) / (1 - _STATISTICS_SHARE))
     return settings.model_copy(update={"vote_noise_multiplier": min(MAX_NOISE, max(MIN_NOISE, noise))})
 
 

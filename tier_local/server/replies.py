@@ -18,6 +18,7 @@ from contracts.api.rounds import VoterMetric
 from contracts.api.statistics import DatasetStatistics
 from contracts.job import Job
 from contracts.task.data import get_strata
+from contracts.validation.statistics import CohortStatistics
 from tier_local.aggregation.masked_sums import count_upload_bytes
 from tier_local.aggregation.swarm import count_update_bytes
 from tier_local.common.errors import JobFailedError
@@ -31,6 +32,7 @@ from tier_local.messages import (
     MaskedValuesReply,
     MaskingKeyReply,
     MaskSeedReply,
+    NoisyVoteReply,
     Reply,
     StatisticsReply,
     TrainingMetrics,
@@ -39,6 +41,7 @@ from tier_local.messages import (
     VoteReply,
 )
 from tier_local.privacy.keys import SignedKey
+from tier_local.privacy.loss_changes import LossChanges
 from tier_local.transfers import FileSource, fetch_file
 
 VoteSums = Mapping[str, StratumSums]
@@ -118,6 +121,19 @@ class ReplyReader:
             raise JobFailedError("the reply has a loss sum that its number of records cannot have")
         return vote
 
+    def read_loss_changes(self, reply: Reply) -> LossChanges:
+        """Return a site's noisy sums for exactly the job's candidates."""
+        found = _expect(NoisyVoteReply, reply).changes
+        if found is None or found.sums.keys() != self.job.candidates.keys():
+            raise JobFailedError("the reply's sums do not match the job's adapters")
+        return found
+
+    def read_noisy_metric(self, reply: Reply) -> CohortStatistics:
+        """Return a site's noisy sums for the metric of the job's aggregate."""
+        if (found := _expect(NoisyVoteReply, reply).metric) is None:
+            raise JobFailedError("the reply has no metric")
+        return found
+
     def read_probe_vote(self, reply: Reply) -> tuple[VoteSums, VoterMetric | None]:
         """Return a site's loss sums on the probe records, and the aggregate's metric on them."""
         return self.read_vote(reply), _expect(VoteReply, reply).probe_metric
@@ -157,7 +173,12 @@ class ReplyReader:
 
     def read_masking_key(self, reply: Reply) -> MaskingKeyReply:
         """Return what a site sends in place of a result that it will mask."""
-        return _expect(MaskingKeyReply, reply)
+        key, layouts = _expect(MaskingKeyReply, reply), self.job.spec.manifest.layouts
+        if any(
+            name not in layouts or layouts[name].shape[:1] != (len(each),) for name, each in key.shift.items()
+        ):
+            raise JobFailedError("the reply's shift does not fit the task's adapter")
+        return key
 
     def read_masked_values(self, reply: Reply, part: MaskedPart) -> tuple[str, memoryview]:
         """Return a site's signature on the cohort, and its masked term of one sum."""

@@ -19,6 +19,7 @@ from tier_local.aggregation.fedavg import federated_average
 from tier_local.aggregation.swarm import select_aggregator
 from tier_local.common.files import mmap_chunks
 from tier_local.compression import DeltaEncoder, require_delta_format
+from tier_local.learning.training.label_prior import apply_shift
 from tier_local.learning.training.schedule import compute_learning_rates
 from tier_local.messages import Aggregate, Precheck, Train, TrainingMetrics
 from tier_local.privacy.keys import SignedKey
@@ -130,6 +131,9 @@ class GradientAveraging:
         """Take one optimizer step on the weighted mean of the sites' gradients."""
         terms, training = self.summation.collect_updates(request, start), self.spec.training
         number, steps = request.inner_round.number, request.inner_round.total
+        is_untrained = number == 1 and request.job.parent_digest == self.spec.initial_adapter_digest
+        if is_untrained and training.start_at_label_counts:
+            start = apply_shift(start, terms.shift)
         if number == 1:
             # Every site adds a batch to every step, so an epoch takes as long as at a site of average size.
             records = [each.records for each in terms.metrics.values()]

@@ -1,7 +1,7 @@
 """The two ways to sum the sites' updates and votes: in plain, or masked so that no single one is seen."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Protocol, Self
@@ -16,16 +16,17 @@ from tier_local.aggregation.fedavg import compute_site_weights
 from tier_local.aggregation.votes import restore_record_count
 from tier_local.common.errors import InvalidInputError
 from tier_local.common.files import mmap_chunks
+from tier_local.learning.training.label_prior import Shift, average_shifts
 from tier_local.messages import (
     Evaluate,
     Mask,
     MaskedPart,
+    MaskingKeyReply,
     Request,
     Train,
     TrainingMetrics,
     Unmask,
 )
-from tier_local.privacy.keys import SignedKey
 from tier_local.privacy.masking import UnmaskedSum
 from tier_local.server.participants import OutgoingRequest, Participants
 from tier_local.server.replies import ReplyReader, VoteSums
@@ -35,17 +36,21 @@ _WORK_TIME_SHARE, _MASKING_TIME_SHARE = 0.8, 0.3
 
 @dataclass(frozen=True)
 class WeightedTerms:
-    """Adapters or gradients whose weighted mean is that of the sites', and each site's metrics."""
+    """Adapters or gradients whose weighted mean is that of the sites', and each site's metrics.
+
+    `shift` is the mean of what the sites added to the start before they computed a gradient.
+    """
 
     tensors: Sequence[Tensors]
     weights: Sequence[int]
     metrics: Mapping[str, TrainingMetrics]
+    shift: Shift = field(default_factory=dict)
 
     @classmethod
     def from_updates(cls, spec: TaskSpec, updates: Mapping[str, tuple[TrainingMetrics, Tensors]]) -> Self:
         """Weight each site's adapter or gradient by the count that it reports."""
         metrics = {site: each for site, (each, _) in updates.items()}
-        weights = compute_site_weights(spec.training, [each.records for each in metrics.values()])
+        weights = compute_site_weights(spec, [each.records for each in metrics.values()])
         return cls([tensors for _, tensors in updates.values()], weights, metrics)
 
 
@@ -111,30 +116,32 @@ class MaskedSum:
 
     def collect_updates(self, request: Train, start: Tensors) -> WeightedTerms:
         """Return the weighted mean of the adapters or gradients; with shared noise, their sum."""
-        keys, spec, mean = self._request_work(request, {PARENT: start}, {}), self.job.spec, start
+        replies, spec, mean = self._request_work(request, {PARENT: start}, {}), self.job.spec, start
         for index, part in enumerate(masked_sums.list_parts(spec)):
             # A later part builds on the earlier one's result, so it needs the same sites.
             min_sites = len(self.sites.active) if index else self._min_sites
-            total = self._sum(request, keys, part, {PARENT: mean} if index else {}, min_sites)
+            total = self._sum(request, replies, part, {PARENT: mean} if index else {}, min_sites)
             slices = masked_sums.apply_update_sum(spec, part, mean, total)
             mean = spec.manifest.decode(mmap_chunks(spec.manifest.encode_slices(slices), self.folder))
+        metrics = {site: TrainingMetrics(records=each.key.records) for site, each in replies.items()}
+        weights = compute_site_weights(spec, [each.records for each in metrics.values()])
         return WeightedTerms(
-            [mean], [1], {site: TrainingMetrics(records=key.records) for site, key in keys.items()}
+            [mean], [1], metrics, average_shifts([each.shift for each in replies.values()], weights)
         )
 
     def collect_votes(
         self, request: Evaluate, adapters: Mapping[str, Tensors], proposals: Mapping[str, Buffer]
     ) -> list[VoteSums]:
         """Return the network's loss sums, which the sites weight themselves."""
-        keys = self._request_work(request, adapters, proposals)
-        total = self._sum(request, keys, "vote", {}, self._min_sites)
+        replies = self._request_work(request, adapters, proposals)
+        total = self._sum(request, replies, "vote", {}, self._min_sites)
         sums = masked_sums.read_vote_sums(self.job.spec, self.job.evaluated_adapters, total)
-        records = [keys[site].records for site in self.sites.active]
+        records = [replies[site].key.records for site in self.sites.active]
         return [{name: restore_record_count(each, records) for name, each in sums.items()}]
 
     def _request_work(
         self, request: Request, adapters: Mapping[str, Tensors], proposals: Mapping[str, Buffer]
-    ) -> dict[str, SignedKey]:
+    ) -> dict[str, MaskingKeyReply]:
         """Have the sites do the work and hold back their results; return their keys."""
         sites, read = self.sites, ReplyReader.read_masking_key
         delivery = OutgoingRequest(
@@ -145,12 +152,12 @@ class MaskedSum:
         for cohort in earlier.values():
             if all(earlier.get(site) in ((), cohort) for site in cohort):
                 sites.restrict_to(cohort, min_sites=self._min_sites)
-        return {site: each.key for site, each in replies.items()}
+        return replies
 
     def _sum(
         self,
         work: Request,
-        keys: Mapping[str, SignedKey],
+        replies: Mapping[str, MaskingKeyReply],
         part: MaskedPart,
         adapters: Mapping[str, Tensors],
         min_sites: int,
@@ -158,7 +165,7 @@ class MaskedSum:
         """Have the sites mask their results, again after every drop-out, and unmask the sum."""
         sites, read = self.sites, partial(ReplyReader.read_masked_values, part=part)
         while True:
-            cohort = {site: keys[site] for site in sites.active}
+            cohort = {site: replies[site].key for site in sites.active}
             mask = Mask(job=work.job, inner_round=work.inner_round, part=part, keys=cohort)
             uploads = sites.ask(
                 OutgoingRequest(mask, read, sites.active, adapters, time_share=_MASKING_TIME_SHARE),

@@ -14,7 +14,8 @@ from contracts.digests import sha256_digest
 from contracts.job import PARENT, Job
 from contracts.sanitize import sanitize_excerpt
 from contracts.task.recipe import find_aggregate
-from tier_local.aggregation.votes import compute_heldout_metric, sum_votes
+from contracts.validation.voter_metric import compute_voter_metric
+from tier_local.aggregation.votes import compute_heldout_metric, score_loss_changes, sum_votes
 from tier_local.common.errors import PROCESS_KILLED_MESSAGE, JobFailedError
 from tier_local.common.files import mmap_chunks
 from tier_local.common.network import Roster
@@ -130,6 +131,8 @@ def _evaluate(
     # The recipes are valid only once the proposals have been published.
     request = Evaluate(job=header).model_copy(update={"recipes": job.recipes})
     proposals = {digest: inputs[digest] for digest in job.proposal_digests}
+    if job.spec.has_noisy_votes:
+        return _evaluate_with_noise(job, sites, request, adapters, proposals)
     if (probes := job.spec.probes) is None:
         votes = select_summation(job, sites, folder).collect_votes(request, adapters, proposals)
         return _aggregate_votes(job, votes)
@@ -138,6 +141,30 @@ def _evaluate(
     )
     vote, metric = sites.ask_one(delivery)
     return _aggregate_votes(job, [vote]).model_copy(update={"voter_metric": metric})
+
+
+def _evaluate_with_noise(
+    job: Job,
+    sites: Participants,
+    request: Evaluate,
+    adapters: Mapping[str, Tensors],
+    proposals: Mapping[str, Buffer],
+) -> Outcome:
+    """Measure an aggregate, or else score the candidates. A loss is minus a score, and the parent's 0."""
+    losses: dict[str, float | None] = dict.fromkeys(sorted(job.evaluated_adapters), 0.0)
+    if find_aggregate(job.recipes):
+        cohorts = sites.ask(
+            OutgoingRequest(request, ReplyReader.read_noisy_metric, sites.active, adapters, proposals)
+        )
+        return Outcome(
+            losses_nats=losses, voter_metric=compute_voter_metric(job.spec.data, [*cohorts.values()])
+        )
+    votes = sites.ask(
+        OutgoingRequest(request, ReplyReader.read_loss_changes, sites.active, adapters, proposals)
+    )
+    assert job.spec.privacy is not None
+    scores = score_loss_changes(job.spec.privacy, [*votes.values()])
+    return Outcome(losses_nats=losses | {name: -score for name, score in scores.items()})
 
 
 def _aggregate_metrics(inner_rounds: Sequence[Sequence[TrainingMetrics]], window: int) -> Outcome:

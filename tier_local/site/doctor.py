@@ -98,7 +98,7 @@ def _check_task(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
         )
     min_stratum_records = spec.data.min_stratum_records
     if (
-        spec.votes_on_patients
+        spec.has_exact_votes
         and spec.data.loss_weights == "equal"
         and max(Counter(each.stratum for each in examples["evaluate"]).values()) < min_stratum_records
     ):
@@ -108,7 +108,7 @@ def _check_task(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
             "its hospitals together have that many in one stratum",
         )
     min_records = read_policy(site.policy_file).min_group_records
-    if spec.votes_on_patients and len(examples["evaluate"]) < min_records:
+    if spec.has_exact_votes and len(examples["evaluate"]) < min_records:
         yield note("voting", f"with fewer than {min_records} held-out records, this site adds none to votes")
     try:
         with closing(SiteCache()) as cache, cache.use(site):

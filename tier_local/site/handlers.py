@@ -51,7 +51,13 @@ from tier_local.site.statistics import bin_records
 from tier_local.site.swarm import SwarmRound, build_keyring, create_swarm_key
 from tier_local.site.trainer import Trainer
 from tier_local.site.validation import score_records
-from tier_local.site.votes import add_heldout_metric, compute_probe_metric, load_probes, sum_losses
+from tier_local.site.votes import (
+    add_heldout_metric,
+    compute_probe_metric,
+    load_probes,
+    sum_losses,
+    vote_with_noise,
+)
 from tier_local.site.weights import require_first_parent, require_known_weights
 from tier_local.transfers import FileTransport
 
@@ -203,6 +209,13 @@ class _Handlers:
         model = load_model(permit, self.cache, adapters.distinct[PARENT], progress)
         # Training is over. A private task keeps its updates, to replay them for free if the round aborts.
         permit.checkpoints.delete(keeps_round=permit.spec.privacy is not None)
+        if permit.spec.has_noisy_votes:
+            heldout = permit.records(model.kind, self.cache.records).selection.heldout
+            noisy = vote_with_noise(
+                permit, model, adapters, find_aggregate(request.recipes), heldout, progress
+            )
+            model.log_incidents(permit.site)
+            return noisy
         if (probes := permit.spec.probes) is None:
             selection = permit.records(model.kind, self.cache.records).selection
             dataset, is_pooled = selection.heldout, selection.is_pooled

@@ -22,7 +22,8 @@ from tier_local.common.errors import PolicyRefusalError
 from tier_local.common.rules import Rule
 from tier_local.learning.data.records import group_by_unit
 from tier_local.learning.kinds.base import AnyKind
-from tier_local.learning.training.label_offsets import draw_offsets, with_offsets
+from tier_local.learning.training.label_offsets import derive_offsets, draw_counts, with_offsets
+from tier_local.learning.training.label_prior import compute_shares
 from tier_local.learning.training.task_model import AnyExample
 from tier_local.privacy.accounting import find_epsilon_violation
 from tier_local.privacy.noise import Patients
@@ -83,6 +84,14 @@ class Mechanism(ABC):
     @abstractmethod
     def add_offsets(self, dataset: SiteDataset) -> Sequence[AnyExample]:
         """Return a permit's training examples, with label offsets unless the learner may count labels."""
+
+    @abstractmethod
+    def count_shares(self, dataset: SiteDataset) -> Sequence[float]:
+        """Return the frequencies of the labels among a permit's training examples."""
+
+    def add_stored_offsets(self, examples: Sequence[AnyExample]) -> Sequence[AnyExample]:
+        """Return examples with the offsets that an earlier call of `add_offsets` has stored, if any."""
+        return examples
 
     @abstractmethod
     def filter_metrics(self, metrics: Mapping[str, float]) -> Mapping[str, float]:
@@ -155,6 +164,10 @@ class _Plain(Mechanism):
     def add_offsets(self, dataset: SiteDataset) -> Sequence[AnyExample]:
         return dataset.examples
 
+    def count_shares(self, dataset: SiteDataset) -> Sequence[float]:
+        strata = [each.stratum for each in dataset.examples]
+        return compute_shares(np.bincount(strata, minlength=len(self._strata)).astype(np.float64))
+
     def filter_metrics(self, metrics: Mapping[str, float]) -> Mapping[str, float]:
         return metrics
 
@@ -216,7 +229,7 @@ class _Private(Mechanism):
     def authorize(
         self, result: FromRecords, event: EgressEvent, policy: Policy, log: EgressLog
     ) -> EgressEvent:
-        if isinstance(result, Update) and result.metrics:
+        if isinstance(result, Update) and result.metrics not in ({}, self.filter_metrics({})):
             raise PolicyRefusalError(Rule.PRIVACY, "training metrics have no noise")
         account = self._open_account(policy, log)
         charge = account.find_charge(result.result_id)
@@ -228,31 +241,19 @@ class _Private(Mechanism):
         return group_by_unit(dataset.records, self._settings.unit)
 
     def add_offsets(self, dataset: SiteDataset) -> Sequence[AnyExample]:
-        scope = self._scope
-        if scope.purpose is not None:
-            # The task's one draw is paid for by its first round, and must not come from a trial's records.
-            return with_offsets(
-                dataset.examples, draw_offsets(scope.spec, dataset.examples, self.group(dataset))
-            )
-        if self._settings.label_noise_multiplier and self._read_offsets() is None:
-            with scope.lock_log() as (log, _):
-                has_trained = self._open_account(scope.require_policy(), log).released.train > 0
-            if has_trained:
-                raise PolicyRefusalError(
-                    Rule.PRIVACY_BUDGET,
-                    f"{consent.LEDGER_FILE} is older than the egress log: restore the newest",
-                )
-            # Later rounds use the offsets even if this one is never released.
-            RecordStore(scope).log_use(dataset.records)
-            offsets_S = draw_offsets(scope.spec, dataset.examples, self.group(dataset))
-            assert offsets_S is not None
-            with consent.open_ledger(scope.site.state_folder) as ledger:
-                ledger.add_offsets(scope.spec.digest, offsets_S.tolist())
-        # Read again: a concurrent job may have stored its draw first.
-        return with_offsets(dataset.examples, self._read_offsets())
+        return with_offsets(dataset.examples, self._derive_offsets(self._draw_row(dataset)))
+
+    def add_stored_offsets(self, examples: Sequence[AnyExample]) -> Sequence[AnyExample]:
+        return with_offsets(examples, self._derive_offsets(self._read_row()))
+
+    def count_shares(self, dataset: SiteDataset) -> Sequence[float]:
+        row = self._draw_row(dataset)
+        assert row is not None
+        return compute_shares(np.array(row[:-1]), self._settings.label_noise_multiplier or 0)
 
     def filter_metrics(self, metrics: Mapping[str, float]) -> Mapping[str, float]:
-        return {}
+        row = self._read_row() if self._scope.spec.sends_noisy_size else None
+        return {"records": max(1, row[-1])} if row else {}
 
     def count(self, bins: BinNames, binned: Sequence[BinnedRecord], excluded: Excluded) -> DatasetStatistics:
         event = self._scope.spec.data.event
@@ -268,10 +269,41 @@ class _Private(Mechanism):
             return 1
         return len(self._scope.spec.training.select_steps(0, self._scope.request.inner_round.number))
 
-    def _read_offsets(self) -> NDArray[np.float64] | None:
+    def _draw_row(self, dataset: SiteDataset) -> list[float] | None:
+        """Return the task's one draw: the noisy counts by label, and then their total."""
+        scope, is_trial = self._scope, self._scope.purpose is not None
+        if not self._settings.label_noise_multiplier:
+            return None
+        # The draw is paid for by the task's first round, and must not come from a trial's records.
+        if not is_trial and (row := self._read_row()) is not None:
+            return row
+        counts_S = draw_counts(scope.spec, dataset.examples, self.group(dataset))
+        assert counts_S is not None
+        row = [*counts_S.tolist(), float(counts_S.sum())]
+        if is_trial:
+            return row
+        with scope.lock_log() as (log, _):
+            has_trained = self._open_account(scope.require_policy(), log).released.train > 0
+        if has_trained:
+            raise PolicyRefusalError(
+                Rule.PRIVACY_BUDGET, f"{consent.LEDGER_FILE} is older than the egress log: restore the newest"
+            )
+        # Later rounds use the counts even if this one is never released.
+        RecordStore(scope).log_use(dataset.records)
+        with consent.open_ledger(scope.site.state_folder) as ledger:
+            ledger.add_offsets(scope.spec.digest, row)
+        # Read again: a concurrent job may have stored its draw first.
+        return self._read_row()
+
+    def _read_row(self) -> list[float] | None:
         with consent.open_ledger(self._scope.site.state_folder) as ledger:
-            offsets = ledger.find_offsets(self._scope.spec.digest)
-        return None if offsets is None else np.array(offsets)
+            return ledger.find_offsets(self._scope.spec.digest)
+
+    def _derive_offsets(self, row: Sequence[float] | None) -> NDArray[np.float64] | None:
+        if row is not None and len(row) == len(self._scope.spec.data.labels or ()):
+            # Before 0.4.0, the ledger held the offsets themselves.
+            return np.array(row)
+        return derive_offsets(self._scope.spec, None if row is None else np.array(row[:-1]))
 
     def _enroll(self, selection: Selection) -> Selection:
         """Leave out the patients whose own budgets do not cover the task. Only the hospital learns of it."""

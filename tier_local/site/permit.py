@@ -291,7 +291,13 @@ class Permit(TaskPermit):
         match result:
             case results.Acceptance():
                 self._log_acceptance(result)
-            case results.Update() | results.SiteVote() | results.Counts() | results.Performance():
+            case (
+                results.Update()
+                | results.SiteVote()
+                | results.NoisyVote()
+                | results.Counts()
+                | results.Performance()
+            ):
                 self._log_record_use()
                 self._log_result(result)
             case results.EncryptedUpdate():
@@ -579,7 +585,7 @@ def _require_fit(request: Request, spec: TaskSpec) -> None:
     if inner.number == 1 and inner.start_digest and training.workflow != "cyclic":
         raise InvalidInputError("the first inner round must start from the parent")
     if isinstance(request, Evaluate) and not spec.has_scores:
-        raise InvalidInputError("a private task can be evaluated only on probe records")
+        raise InvalidInputError("this private task has neither probe records nor a budget for votes")
     if isinstance(request, Aggregate) and training.workflow != "swarm":
         raise InvalidInputError("updates are relayed only to the aggregator of a swarm")
 
@@ -613,6 +619,8 @@ def _get_result_type(request: Request, spec: TaskSpec) -> type[results.SiteResul
             return results.MaskingKey
         case Train():
             return results.EncryptedUpdate if spec.training.workflow == "swarm" else results.Update
+        case Evaluate() if spec.has_noisy_votes:
+            return results.NoisyVote
         case Evaluate():
             return results.SiteVote if spec.votes_on_patients else results.ProbeVote
         case Statistics():

@@ -17,6 +17,7 @@ from contracts.digests import ZERO_DIGEST, format_digest
 from contracts.task import TaskSpec
 from contracts.validation.statistics import ValidationStatistics
 from tier_local.common.devices import DeviceType
+from tier_local.learning.training.label_prior import Shift
 from tier_local.learning.training.scoring import StratumSums
 from tier_local.messages import (
     AcceptanceReply,
@@ -26,6 +27,7 @@ from tier_local.messages import (
     MaskedValuesReply,
     MaskingKeyReply,
     MaskSeedReply,
+    NoisyVoteReply,
     Reply,
     StatisticsReply,
     UpdateReply,
@@ -65,10 +67,12 @@ class Update(_Computed):
     metrics: Mapping[str, float] = field(default_factory=dict)
     delta: Buffer | None = None
     """With compression, the file that is logged and sent instead of the adapter's."""
+    shift: Shift = field(default_factory=dict)
+    """With shared noise, what the site added to the start. It follows from noisy counts alone."""
 
     @property
     def records(self) -> int:
-        """The rounded record count from which the site's weight follows; 0 if it is withheld."""
+        """The rounded or noisy count from which the site's weight follows; 0 if it is withheld."""
         return int(self.metrics.get("records", 0))
 
 
@@ -77,6 +81,13 @@ class SiteVote(_Computed):
     """Sums of held-out losses, by adapter name. The aggregate's may include its count of correct labels."""
 
     sums: Mapping[str, StratumSums]
+
+
+@dataclass(frozen=True)
+class NoisyVote(_Computed):
+    """The held-out patients' changes in loss under some proposals, or an aggregate's metric on them."""
+
+    reply: NoisyVoteReply
 
 
 @dataclass(frozen=True)
@@ -128,6 +139,15 @@ class MaskingKey:
     earlier_cohort: tuple[str, ...] = ()
     """Those sites, if the egress log shows such a sum. The permit fills this in."""
 
+    @property
+    def shift(self) -> dict[str, tuple[float, ...]]:
+        """The held update's `shift`, which is sent with the key."""
+        return (
+            {name: tuple(each) for name, each in self.held.shift.items()}
+            if isinstance(self.held, Update)
+            else {}
+        )
+
 
 @dataclass(frozen=True)
 class MaskedValues:
@@ -147,7 +167,7 @@ class MaskSeed:
     """The numbers of records by which the cohort was weighted."""
 
 
-FromRecords = Update | SiteVote | Counts | Performance
+FromRecords = Update | SiteVote | NoisyVote | Counts | Performance
 """The results that a budget pays for."""
 UnchargedResult = Acceptance | ModelReceipt | ProbeVote | Average | MaskingKey
 """The results that are logged, but that no budget pays for."""
@@ -158,7 +178,8 @@ def list_payloads(spec: TaskSpec, result: UnchargedResult | FromRecords) -> list
     """Return the size and digest of each part of a result, for the egress log."""
     match result:
         case MaskingKey():
-            return [Payload.from_json("masking_key", result.key.model_dump())]
+            shift = {"shift": result.shift} if result.shift else {}
+            return [Payload.from_json("masking_key", result.key.model_dump() | shift)]
         case Acceptance():
             return [Payload.from_json("dry_run", {})]
         case ModelReceipt():
@@ -174,6 +195,8 @@ def list_payloads(spec: TaskSpec, result: UnchargedResult | FromRecords) -> list
         case SiteVote() | ProbeVote():
             sums = {name: _format_sums(each) for name, each in result.sums.items()}
             return [Payload.from_json("loss_sums" if isinstance(result, SiteVote) else "probe_losses", sums)]
+        case NoisyVote():
+            return [Payload.from_json("loss_sums", result.reply.model_dump(mode="json"))]
         case Counts():
             return [Payload.from_json("statistics", result.statistics.model_dump())]
         case Performance():
@@ -199,6 +222,8 @@ def build_reply(
         case SiteVote() | ProbeVote():
             sums = {name: LossSums.from_stratum_sums(each) for name, each in result.sums.items()}
             return VoteReply(sums=sums, probe_metric=result.metric if isinstance(result, ProbeVote) else None)
+        case NoisyVote():
+            return result.reply
         case Counts():
             return StatisticsReply(statistics=result.statistics)
         case Performance():
@@ -206,7 +231,7 @@ def build_reply(
         case Average():
             return AverageReply(adapter=publish(spec.manifest.iter_chunks(result.adapter)))
         case MaskingKey():
-            return MaskingKeyReply(key=result.key, earlier_cohort=result.earlier_cohort)
+            return MaskingKeyReply(key=result.key, earlier_cohort=result.earlier_cohort, shift=result.shift)
         case MaskedValues():
             return MaskedValuesReply(values=publish(result.chunks), cohort_signature=result.signature)
         case MaskSeed():

@@ -95,7 +95,7 @@ class PendingResult:
                 {name: each.scale(factor) for name, each in result.sums.items()}
             )
             return MaskedValues(self._session.mask(terms, masked_sums.VOTE_RESOLUTION), signature)
-        weights = compute_site_weights(spec.training, counts)
+        weights = compute_site_weights(spec, counts)
         share = weights[position] / sum(weights)
         terms = masked_sums.iter_update_terms(spec, request.part, result.adapter, self._start, fitted)
         weighted: Iterator[Float64Array] = (share * each for each in _log_overflow(terms, self._site))

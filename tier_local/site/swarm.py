@@ -93,7 +93,7 @@ class SwarmRound:
             plaintext = self.keyring.decrypt(sender, self._context, message, folder)
             records.append(int.from_bytes(plaintext[:COUNT_BYTES]))
             adapters.append(spec.manifest.decode(plaintext[COUNT_BYTES:]))
-        average = federated_average(adapters, compute_site_weights(spec.training, records), spec, self.start)
+        average = federated_average(adapters, compute_site_weights(spec, records), spec, self.start)
         return spec.manifest.decode(mmap_chunks(average, folder))
 
     @cached_property

@@ -2,6 +2,7 @@
 
 import hashlib
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from itertools import islice
 from typing import TYPE_CHECKING
 
@@ -12,6 +13,7 @@ from tier_local.learning.plugins.trainers import TrainerProcess, TrainerRound, T
 from tier_local.learning.training.batches import batch_seed, infinite_batches
 from tier_local.learning.training.error_boundary import ErrorBoundary
 from tier_local.learning.training.label_offsets import compute_offsets
+from tier_local.learning.training.label_prior import Shift, apply_shift
 from tier_local.learning.training.schedule import compute_learning_rates
 from tier_local.learning.training.scoring import LOSS_DECIMALS
 from tier_local.learning.training.task_model import ProgressCallback
@@ -68,6 +70,7 @@ class Trainer:
             return saved
         if saved is not None:
             log(f"resuming after step {steps.start + len(saved.losses_nats)} of {steps.total}")
+        self._start = apply_shift(self._start, self._fit_label_prior())
         if self._model.learner is None:
             update, optimizer = self._finish(self._run_plugin(cache), None), None
         else:
@@ -96,14 +99,26 @@ class Trainer:
         def check(*_: int) -> None:
             self._permit.check()
 
+        shift: Shift = {}
         if self._selection not in cache.private_inputs and (patients := mechanism.group(dataset)) is not None:
             cache.private_inputs[self._selection] = mechanism.add_offsets(dataset), patients
         if (private := cache.private_inputs.get(self._selection)) is None:
             gradient = learner.compute_gradient(self._start, dataset.examples, self._next_batch(cache), check)
         else:
-            gradient = learner.sum_clipped_gradients(self._start, *private, check)
+            # The server takes the steps, so it gets the shift. Without noise, it would reveal counts.
+            shift = self._fit_label_prior()
+            gradient = learner.sum_clipped_gradients(apply_shift(self._start, shift), *private, check)
         self._progress(self._request.inner_round.number, self._request.inner_round.total)
-        return self._finish(gradient.tensors, gradient)
+        return replace(self._finish(gradient.tensors, gradient), shift=shift)
+
+    def _fit_label_prior(self) -> Shift:
+        """Return the shift to the site's frequencies of the labels, if this is the task's untrained model."""
+        request, learner = self._request, self._model.learner
+        is_untrained = request.job.parent_digest == self._spec.initial_adapter_digest
+        is_first = is_untrained and request.inner_round.start_digest is None
+        if learner is None or not (is_first and self._spec.training.start_at_label_counts):
+            return {}
+        return learner.fit_label_prior(self._start, self._permit.mechanism.count_shares(self._dataset))
 
     def _next_batch(self, cache: SiteCache) -> Sequence[int]:
         if self._selection not in cache.batches:

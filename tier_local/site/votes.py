@@ -4,9 +4,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from statistics import fmean
 
+import numpy as np
+from numpy.typing import NDArray
+
 from contracts.adapter.manifest import Tensors
 from contracts.api.rounds import VoterMetric
 from contracts.digests import sha256_digest
+from contracts.job import PARENT
 from contracts.task.data import get_strata, predicts_risk
 from contracts.task.probes import Probes
 from contracts.validation.risks import RiskTable
@@ -15,15 +19,20 @@ from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.records import InvalidRecordError, RecordReader
 from tier_local.learning.training.error_boundary import ErrorBoundary
 from tier_local.learning.training.label_offsets import compute_offsets, with_offsets
-from tier_local.learning.training.scoring import StratumSums
+from tier_local.learning.training.scoring import MAX_LOSS_NATS, StratumSums, clip_losses
 from tier_local.learning.training.task_model import LOG_ODDS, AnyExample, ProgressCallback
-from tier_local.messages import FileReference
+from tier_local.messages import FileReference, NoisyVoteReply
+from tier_local.privacy.loss_changes import LossChanges
+from tier_local.site.adapters import SiteAdapters
 from tier_local.site.model import SiteModel
 from tier_local.site.permit import Permit, TaskPermit
+from tier_local.site.policy.budgets import round_down_count
 from tier_local.site.records import SiteDataset
+from tier_local.site.results import NoisyVote
 from tier_local.site.validation import (
     ScoredRecord,
     count_round_completions,
+    measure_privately,
     score_examples,
     summarize_in_groups,
 )
@@ -51,6 +60,35 @@ def sum_losses(
     return model.learner.evaluate(adapters, adjusted, progress, is_pooled)
 
 
+def vote_with_noise(
+    permit: TaskPermit,
+    model: SiteModel,
+    adapters: SiteAdapters,
+    aggregate: str | None,
+    heldout: SiteDataset,
+    progress: ProgressCallback,
+) -> NoisyVote:
+    """Measure the adapter named `aggregate`, or else compare all candidates with the parent."""
+    spec, learner, patients = permit.spec, model.learner, permit.mechanism.group(heldout)
+    assert learner is not None
+    assert spec.privacy is not None
+    assert patients is not None
+    if aggregate is not None:
+        if (alias := adapters.aliases[aggregate]) is None:
+            raise InvalidInputError("the aggregate is not finite")
+        metric = measure_privately(spec, model.kind, learner, adapters.distinct[alias], heldout, progress)
+        return NoisyVote(NoisyVoteReply(metric=metric))
+    names = [name for name in adapters.aliases if name != PARENT]
+
+    def measure(indices: Sequence[int]) -> NDArray[np.float64]:
+        examples = permit.mechanism.add_stored_offsets([heldout.examples[index] for index in indices])
+        found = learner.evaluate_per_example(adapters.distinct, examples, progress, separately=True)
+        losses = {None: MAX_LOSS_NATS} | {name: clip_losses(each) for name, each in found.items()}
+        return np.array([losses[PARENT] - losses[adapters.aliases[name]] for name in names])
+
+    return NoisyVote(NoisyVoteReply(changes=LossChanges.release(spec.privacy, names, patients, measure)))
+
+
 def add_heldout_metric(
     permit: TaskPermit,
     sums: StratumSums,
@@ -62,15 +100,17 @@ def add_heldout_metric(
     """Add to a classifier's loss sums its accuracy on the same examples, or with two labels its AUROC.
 
     As in a validation, it gets no label offsets, which would flatter it at a hospital with few labels. An
-    AUROC is the mean rank of either label's records, so each needs the policy's `min_group_records`.
+    AUROC is the mean rank of either label's records, so each needs the policy's `min_group_records`. It
+    weighs as twice the rounded number of the rarer label's records.
     """
     assert model.learner is not None
     is_risk, events = predicts_risk(model.kind.data), [each.stratum == 1 for each in examples]
     if is_risk:
-        can_report = min(events.count(True), events.count(False)) >= permit.read_policy().min_group_records
+        rarer = min(events.count(True), events.count(False))
+        weight = 2 * round_down_count(rarer, permit.read_policy().min_group_records)
     else:
-        can_report = bool(examples) and "accuracy" in model.kind.list_scores()
-    if not can_report:
+        weight = len(examples) if "accuracy" in model.kind.list_scores() else 0
+    if not weight:
         return sums
     results = model.learner.score(adapter, examples, lambda _, total: progress(total, total), False)
     if is_risk:
@@ -78,7 +118,7 @@ def add_heldout_metric(
         mean = table.compute_discrimination()["auroc"].value
     else:
         mean = fmean(min(max(0, each.get("accuracy", 0)), 1) for each in results)
-    return replace(sums, classified_records=len(examples), correct_records=round(mean * len(examples)))
+    return replace(sums, classified_records=weight, correct_records=round(mean * weight))
 
 
 def load_probes(permit: Permit, model: SiteModel, probes: Probes, file: FileReference | None) -> SiteDataset:

@@ -1399,7 +1399,7 @@ quality-hint-probes = Schattiert: das 95-%-Intervall. Die Prüfdatensätze sind 
 quality-hint-heldout = Schattiert: das 95-%-Intervall. Jeder Punkt ist der Median der Verbünde auf ihren zurückgehaltenen Datensätzen.
 quality-hint-votes = Wie viel weniger die Datensätze der Voter das Modell überraschen als zu Beginn. Schattiert: die Spanne der Voter.
 quality-hint-validation = Die Metrik der Aufgabe folgt, wenn die Kliniken das letzte Modell validieren.
-quality-none-private = Es gibt keine Kurve, weil diese private Aufgabe keine Prüfdatensätze hat und eine Bewertung jeder Runde an Patientendaten deren Privacy-Budget verbrauchen würde.
+quality-none-private = Es gibt keine Kurve, weil diese private Aufgabe weder Prüfdatensätze noch verrauschte Abstimmungen hat.
 quality-none-forged = Es gibt keine Kurve, weil das erste Modell gefälscht ist.
 quality-none-no-round = Es gibt keine Kurve, weil noch keine Runde bewertet wurde.
 quality-none-no-model = Es gibt keine Kurve, weil keine Runde ein gültiges Modell ergeben hat.
@@ -1509,7 +1509,7 @@ void = Runde annullieren …
 
 ## tasks/task.html
 
-votes-no-scores = Diese private Aufgabe hat keine Prüfdatensätze. Niemand bewertet ihre Vorschläge, und sie übersteht keinen unehrlichen Verbund.
+votes-no-scores = Diese private Aufgabe hat keine Prüfdatensätze, und ihre Krankenhäuser sind für verrauschte Abstimmungen zu klein oder sie sieht keine vor. Niemand bewertet ihre Vorschläge, und sie übersteht keinen unehrlichen Verbund.
 summary-voter-metric = { $records }: { $metric }.
 summary-task-waiting = <strong>{ $n ->
         [one] 1 weiterer Verbund muss

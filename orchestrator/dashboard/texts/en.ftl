@@ -1402,7 +1402,7 @@ quality-hint-probes = Shaded: the 95 % interval. The probe records are public.
 quality-hint-heldout = Shaded: the 95 % interval. Each point is the networks' median on their held-out records.
 quality-hint-votes = How much less the voters' records surprise the model than at the start. Shaded: the voters' range.
 quality-hint-validation = The task's own metric follows when the hospitals validate the last model.
-quality-none-private = There is no curve, because this private task has no probe records, and scoring each round on patients would spend their privacy budget.
+quality-none-private = There is no curve, because this private task has neither probe records nor noisy votes.
 quality-none-forged = There is no curve, because the first model is forged.
 quality-none-no-round = There is no curve, because no round has been scored yet.
 quality-none-no-model = There is no curve, because no round has produced a model that counts.
@@ -1512,7 +1512,7 @@ void = Void round …
 
 ## tasks/task.html
 
-votes-no-scores = This private task has no probe records, so nobody scores its proposals, and it survives no dishonest network.
+votes-no-scores = This private task has no probe records, and its hospitals are too small for noisy votes or it pays for none. So nobody scores its proposals, and it survives no dishonest network.
 summary-voter-metric = { $records }: { $metric }.
 summary-task-waiting = <strong>{ $n ->
         [one] 1 more network

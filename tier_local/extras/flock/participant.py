@@ -68,8 +68,8 @@ class Participant:
         self._initial = load_for_task(SavedAdapter.read(initial_adapter_file, spec), spec)
         if spec.data.tags.stores_deltas and spec.adapter.method == "full":
             raise InvalidInputError("a fully fine-tuned language model's adapter is no state dict; use LoRA")
-        if not spec.has_scores:
-            raise InvalidInputError("FLock's votes need a score, so draft a private task with --probes")
+        if not (spec.has_exact_votes or spec.probes):
+            raise InvalidInputError("FLock's votes need a loss, so draft a private task with --probes")
         self._probes = {spec.probes.digest: spec_file.with_name(PROBES_FILE)} if spec.probes else {}
         for digest, file in self._probes.items():
             if not file.is_file() or file_digest(file) != digest:

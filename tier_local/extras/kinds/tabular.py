@@ -21,7 +21,7 @@ from torch import Tensor, nn
 from contracts.adapter.manifest import Tensors
 from contracts.spec_model import SpecModel
 from contracts.task import TaskSpec
-from contracts.task.data import ModuleData, ShortName, get_label_shares, is_builtin_kind, predicts_risk
+from contracts.task.data import ModuleData, ShortName, get_expected_shares, is_builtin_kind, predicts_risk
 from contracts.task.dictionary import MAX_CATEGORIES
 from contracts.task.tags import MAX_Z_SCORE
 from tier_local.common.compute import ComputeOptions
@@ -328,7 +328,7 @@ class TabularClassification(Tabular[ClassificationOptions], Classifier[Classific
     @classmethod
     def calibrate(cls, data: ModuleData, rows: Sequence[Fields], model_folder: Path | None) -> Fields:
         """Also choose logistic regression for a rare outcome with fewer events than an MLP has weights."""
-        options, shares = super().calibrate(data, rows, model_folder), get_label_shares(data)
+        options, shares = super().calibrate(data, rows, model_folder), get_expected_shares(data)
         if shares is None or not predicts_risk(data) or min(shares) >= _RARE_SHARE:
             return options
         has_enough_events = min(shares) * len(rows) >= _HIDDEN_SIZE * len(data.inputs)

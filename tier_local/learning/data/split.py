@@ -21,10 +21,8 @@ from hashlib import sha256
 import numpy as np
 from numpy.typing import NDArray
 
-from contracts.task.data import TEST_SHARES
+from contracts.task.data import HELD_OUT_SHARE, TEST_SHARES
 from tier_local.learning.data.near_duplicates import NearDuplicates
-
-_HELD_OUT_FRACTION = 0.1
 
 
 @dataclass(frozen=True, eq=False)
@@ -72,7 +70,7 @@ def split_records(
     groups, group_N = np.unique(duplicates.group(), return_inverse=True)
     highest = np.zeros(len(groups))
     np.maximum.at(highest, group_N, hash_N)
-    is_kept_N = (hash_N < _HELD_OUT_FRACTION) & (highest[group_N] >= _HELD_OUT_FRACTION + test_share)
+    is_kept_N = (hash_N < HELD_OUT_SHARE) & (highest[group_N] >= HELD_OUT_SHARE + test_share)
     is_held_out_N, is_test_N = _assign_groups(highest, group_N, strata_N, test_share)
     with_prefix_N = duplicates.group_including_prefix()
     leaks = 0 if with_prefix_N is None else _count_shared(with_prefix_N, is_held_out_N, is_test_N)
@@ -122,8 +120,8 @@ def normalize_text(text: str) -> str:
 def _assign_by_hash(
     hashes: NDArray[np.float64], test_share: float
 ) -> tuple[NDArray[np.bool_], NDArray[np.bool_]]:
-    is_held_out = hashes < _HELD_OUT_FRACTION
-    return is_held_out, ~is_held_out & (hashes < _HELD_OUT_FRACTION + test_share)
+    is_held_out = hashes < HELD_OUT_SHARE
+    return is_held_out, ~is_held_out & (hashes < HELD_OUT_SHARE + test_share)
 
 
 def _assign_groups(

@@ -33,7 +33,7 @@ from tier_local.learning.data.records import Message, Record, group_by_unit
 from tier_local.learning.kinds import load_kind
 from tier_local.learning.models import model_cache
 from tier_local.learning.plugins.store import find_kind_plugin
-from tier_local.learning.training.label_offsets import draw_offsets, with_offsets
+from tier_local.learning.training.label_offsets import derive_offsets, draw_counts, with_offsets
 from tier_local.learning.training.learner import Learner
 from tier_local.learning.training.scoring import average_groups
 from tier_local.learning.training.training_state import OptimizerState
@@ -137,7 +137,9 @@ class LeakageAudit:
         self._canaries = [self._plant_canary(copies) for copies in canary_copies if writes_text]
         examples, indices = list(chain(*self._trained)), count()
         self._patients = [[next(indices) for _ in unit] for unit in self._trained]
-        self._examples = with_offsets(examples, draw_offsets(spec, examples, self._patients))
+        self._examples = with_offsets(
+            examples, derive_offsets(spec, draw_counts(spec, examples, self._patients))
+        )
         self._learner = Learner(self._kind, spec, compute)
         self._optimizer: OptimizerState | None = None
 

@@ -106,6 +106,8 @@ def _render_summary(spec: TaskSpec, options: ExportOptions, facts: Mapping[str, 
         rows["probabilities"] = f"assume these frequencies of the labels: {mix}"
     elif spec.data.labels and spec.data.stratum_weights == "equal":
         rows["probabilities"] = "assume equally frequent labels; recalibrate them before use as risks"
+    elif spec.data.labels:
+        rows["probabilities"] = "assume the frequencies of the labels at the hospitals that trained the model"
     if spec.base_model.source.kind != "none":
         rows["base model"] = f"`{spec.base_model.source}`, digest `{spec.base_model.digest}`"
     if options.base is not None:

@@ -621,6 +621,7 @@ class ModuleModel(TaskModel[ArrayExample]):
             module = kind.build_model().to(device)
             if spec.is_calibrated:
                 self.calibrated_bias = start_at_label_shares(kind, module)
+            self.output_bias = kind.get_output_bias(module)
             self.adapter = kind.attach(module, spec.adapter)
         if sum(each.numel() for each in module.parameters()) <= _MAX_SHARED_PASS_WEIGHTS:
             self.per_example_layers = kind.list_per_example_layers(module)

@@ -465,7 +465,7 @@ def _collect_readings(layouts: Mapping[RowFile, FieldLayout], names: Sequence[st
 
 
 def _select_labels(tally: Tally[str], target: str, doubts: Doubts) -> dict[str, Any]:
-    """Return a new task's `labels` and `stratum_weights`. Of two labels, the second is the positive one."""
+    """Return a new task's `labels` and `expected_shares`. Of two labels, the second is the positive one."""
     patients = merge_spellings(tally.count_patients())
     labels = sorted(filter(None, tally.find_shared().intersection(patients)))
     if len(labels) < 2:
@@ -483,7 +483,7 @@ def _select_labels(tally: Tally[str], target: str, doubts: Doubts) -> dict[str, 
     records = Counter[object]()
     for spelling, count in tally.count_rows().items():
         records[match_label(spelling, labels)] += count
-    return {"labels": labels, "stratum_weights": round_shares({label: records[label] for label in labels})}
+    return {"labels": labels, "expected_shares": round_shares({label: records[label] for label in labels})}
 
 
 def _iter_texts(value: Any) -> Iterator[str]:

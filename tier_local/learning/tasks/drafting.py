@@ -396,8 +396,8 @@ def _continue_from(
         )
         settings = merge_settings(settings, {"data": {"dictionary": None}})
         if (labels := changes["data"].get("labels")) and {*labels} != {*settings["data"].get("labels", ())}:
-            settings = merge_settings(settings, {"data": {"stratum_weights": None}})
-            changes["data"] |= earlier.data.model_dump(include={"stratum_weights"}, exclude_unset=True)
+            settings = merge_settings(settings, {"data": {"expected_shares": None}})
+            changes["data"] |= earlier.data.model_dump(include={"expected_shares"}, exclude_unset=True)
         if earlier.data.tags.generates_text and adapter["method"] == "full":
             # LoRA's rate would ruin the weights.
             changes["training"] = {"learning_rate": earlier.training.learning_rate}
@@ -516,7 +516,7 @@ def _report(task: Task, warn: Callable[[str], None]) -> None:
         warn(f"warning: {WAIVER_NOTICE}{'' if 'trainer' in task.settings['training'] else remedy}")
         return
     warn(f"training has differential privacy with ε = {privacy['epsilon']:g} per {privacy['unit']}")
-    if not task.settings.get("probes"):
+    if not task.spec.has_scores:
         warn(f"warning: {NO_SCORES_NOTICE} {_PROBES_REMEDY}")
     if get_setting(task.settings, "adapter.freeze_a"):
         warn(_PRIVATE_LORA_COST)

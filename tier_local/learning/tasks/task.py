@@ -47,7 +47,6 @@ _PLUGIN_KEYS = ("training.learning_rate", "training.adam_epsilon", "training.epo
 """A plugin's kind chooses these after it has seen the data."""
 _SCRIPT_KEYS = ("adapter", "training.steps", "training.trainer_key_prefix")
 """These come from what a script did with the data."""
-_REMOVED_PRIVACY_KEYS = frozenset(("max_votes", "vote_clip_nats"))
 _FILE_KEYS = ("public_texts", "start_from")
 
 logger = logging.getLogger("collegium.draft")
@@ -94,11 +93,6 @@ class Task:
             raise InvalidInputError(f"{path}: {problem}: {error}") from error
         except InvalidInputError as error:
             raise InvalidInputError(f"{path}: {error}") from error
-        # A built task keeps them, because they are part of its digest.
-        if is_toml and (removed := _REMOVED_PRIVACY_KEYS.intersection(task.settings.get("privacy") or ())):
-            raise InvalidInputError(
-                f"{path}: privacy/{min(removed)}: noisy votes were removed in release 0.3.0; delete this key"
-            )
         for key, (name, digest) in task._published_files.items():
             if digest is None:
                 raise InvalidInputError(

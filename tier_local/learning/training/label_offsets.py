@@ -1,7 +1,7 @@
 """Logit adjustment (arXiv:2007.07314), so that a site does not erase the labels that it lacks.
 
-The shared model predicts for the task's public mix of labels. A site adds offsets to the logits, which turn
-that mix into its own. The weights then need not learn the difference.
+If a task states a mix of labels, the shared model predicts for that. A site adds offsets to the logits, which
+turn that mix into its own. Otherwise the model learns the sites' mix, and only absent labels get an offset.
 
 Shapes: B examples, S labels.
 """
@@ -72,22 +72,33 @@ def _count_labels(
     return np.sum(counted, axis=0) if counted else None
 
 
-def draw_offsets(
+def draw_counts(
     spec: TaskSpec, examples: Sequence[AnyExample], patients: Patients
 ) -> NDArray[np.float64] | None:
-    """Return a private task's offsets from noisy counts, `(S,)`; None if it states no mix of labels.
+    """Return a private task's noisy counts of patients by label, `(S,)`; None if it pays for none.
 
-    The task's ε covers one call. Noise hides whether a label is absent or rare, so none is masked, and more
-    noise shrinks the offsets towards 0.
+    The task's ε covers one call. A count may be negative.
     """
-    std = spec.privacy.label_noise_multiplier if spec.privacy else None
-    if std is None or (shares := get_label_shares(spec.data)) is None:
+    if spec.privacy is None or (std := spec.privacy.label_noise_multiplier) is None:
         return None
-    counts_S = sample_gaussian(len(shares), std)
+    counts_S = sample_gaussian(len(spec.data.labels or ["all"]), std)
     # One record of each patient, so the sensitivity is 1.
     for (index,) in sample_patients(patients, rate=1, max_records=1):
-        counts_S[examples[index].stratum] += 1
-    counts_S, pseudocount = counts_S.round().clip(min=0), max(_PSEUDOCOUNT, std / 2)
+        counts_S[examples[index].stratum if spec.data.labels else 0] += 1
+    return counts_S.round()
+
+
+def derive_offsets(spec: TaskSpec, counts_S: NDArray[np.float64] | None) -> NDArray[np.float64] | None:
+    """Return the offsets for a result of `draw_counts`, `(S,)`; None if the task states no mix of labels.
+
+    Noise hides whether a label is absent or rare, so none is masked, and more noise shrinks them towards 0.
+    """
+    if counts_S is None or spec.privacy is None or (shares := get_label_shares(spec.data)) is None:
+        return None
+    counts_S, pseudocount = (
+        counts_S.clip(min=0),
+        max(_PSEUDOCOUNT, (spec.privacy.label_noise_multiplier or 0) / 2),
+    )
     return np.asarray(np.log((counts_S + pseudocount) / (counts_S.sum() * np.array(shares) + pseudocount)))
 
 

@@ -18,6 +18,7 @@ from numpy.typing import NDArray
 
 from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.task import TaskSpec
+from contracts.task.adapter import Lora
 from contracts.task.data import get_strata
 from contracts.task.training import StepRange, Training
 from tier_local.common.compute import ComputeOptions
@@ -29,6 +30,7 @@ from tier_local.learning.training.attached_adapter import download
 from tier_local.learning.training.batches import infinite_batches
 from tier_local.learning.training.context import LearnerContext, StepResult
 from tier_local.learning.training.error_boundary import ErrorBoundary
+from tier_local.learning.training.label_prior import Shift
 from tier_local.learning.training.loss_evaluator import LossEvaluator
 from tier_local.learning.training.loss_scaling import LossScaler
 from tier_local.learning.training.plain_gradient import PlainGradient
@@ -233,6 +235,13 @@ class Learner:
     ) -> dict[str, StratumSums]:
         """Return each adapter's summed loss and record count per stratum. See `LossEvaluator.evaluate`."""
         return LossEvaluator(self._context).evaluate(adapters, examples, progress, is_pooled)
+
+    def fit_label_prior(self, adapter: Tensors, shares: Sequence[float]) -> Shift:
+        """Return the shift to these frequencies of the labels. See `ModelLoader.fit_label_prior`."""
+        is_frozen = isinstance(self._spec.adapter, Lora) and self._spec.adapter.freeze_a
+        if self._spec.data.tags.generates_text and not is_frozen:
+            return {}
+        return self._kind.fit_label_prior(self.model, adapter, shares)
 
     def evaluate_per_example(
         self,

@@ -22,6 +22,7 @@ from contracts.task.training import Schedule, StepRange, Training
 from tier_local.common.compute import ComputeOptions
 from tier_local.common.files import mmap_chunks
 from tier_local.learning.training.label_offsets import compute_offsets, with_offsets
+from tier_local.learning.training.label_prior import apply_shift, compute_shares
 from tier_local.learning.training.learner import Learner
 from tier_local.learning.training.scoring import compute_training_weights
 from tier_local.learning.training.task_model import AnyExample, ModelLoader, ProgressCallback
@@ -72,7 +73,7 @@ class LocalTrainer:
         Returns:
             The result of `average_checkpoints`, for the start and eight checkpoints.
         """
-        steps = self._count_round_steps(sites)
+        steps, start = self._count_round_steps(sites), self._start_at_label_counts(start, sites)
         steps = min(steps, max_steps or steps)
         # Steps beyond the first round's continue the learning rate schedule.
         return self._fit(self._spec.training, start, sites, StepRange(0, rounds * steps, steps), progress)
@@ -93,6 +94,7 @@ class LocalTrainer:
         `share` is the fraction of the sites that would train in one round, and scales the epochs.
         """
         training, batches = self._spec.training, math.ceil(share * self._count_round_steps(sites))
+        start = self._start_at_label_counts(start, sites)
         plain = self._fit(training, start, sites, StepRange(0, rounds * batches, batches), progress)
         joined = max(1, round(share * len(sites)))
         steps = math.ceil(batches / joined)
@@ -127,6 +129,13 @@ class LocalTrainer:
         steps = StepRange(rounds * round_steps // 2, rounds * round_steps, round_steps)
         tuned = self._fit(self._spec.training, start, [site], steps, progress)
         return average_checkpoints([tuned, alone], partial(self._evaluate, [site], progress))
+
+    def _start_at_label_counts(self, initial: Tensors, sites: Sequence[SiteExamples]) -> Tensors:
+        if not (self._spec.training.start_at_label_counts and (labels := self._spec.data.labels)):
+            return initial
+        strata = [each.stratum for site in sites for each in site.training]
+        shares = compute_shares(np.bincount(strata, minlength=len(labels)).astype(np.float64))
+        return apply_shift(initial, self._learner.fit_label_prior(initial, shares))
 
     def _count_round_steps(self, sites: Sequence[SiteExamples]) -> int:
         training, sizes = self._spec.training, (len(site.training) for site in sites)

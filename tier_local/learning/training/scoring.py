@@ -56,7 +56,7 @@ class StratumSums:
         record_counts: Number of records, `(S,)`. Counts are fractional only after `scale`.
         pooled_loss_sum: Sum of the clipped losses of the pooled records.
         pooled_records: Number of pooled records.
-        classified_records: All records if the task's `heldout_metric` was measured, and otherwise 0.
+        classified_records: The weight of the task's `heldout_metric`, in records; 0 if it was not measured.
         correct_records: That metric times those records. Neither count enters a loss.
     """
 

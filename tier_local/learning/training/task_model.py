@@ -19,6 +19,7 @@ from contracts.task import TaskSpec
 from contracts.task.data import Data
 from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError
+from tier_local.learning.training.label_prior import Shift
 from tier_local.learning.training.token_budget import TokenBudget
 
 if TYPE_CHECKING:
@@ -114,7 +115,8 @@ class TaskModel(ABC, Generic[ExampleT]):
         shared_pass_rows: Pad every such pass to this many rows, so that not even rounding depends on other
             patients. None for a model whose rows are too costly for that.
         calibrated_bias: The logits' bias, if the task sets `privacy.calibrated`.
-        is_calibrated_by_loss: Whether the task sets that, but the logits have no trained bias.
+        output_bias: The logits' bias, if the model is known to have one.
+        is_calibrated_by_loss: Whether the task is calibrated, but the logits have no trained bias.
         baseline_hazards: The weights of a survival model whose gradient is no multiple of that bias's.
         rate_factors: The multiple of the learning rate for some of the adapter's parameters, by name.
     """
@@ -125,6 +127,7 @@ class TaskModel(ABC, Generic[ExampleT]):
     per_example_layers: Sequence[torch.nn.Module] = ()
     shared_pass_rows: int | None = None
     calibrated_bias: torch.Tensor | None = None
+    output_bias: torch.Tensor | None = None
     is_calibrated_by_loss: bool = False
     baseline_hazards: torch.Tensor | None = None
     rate_factors: Mapping[str, float] = MappingProxyType({})
@@ -211,6 +214,23 @@ class ModelLoader(ABC, Generic[ExampleT]):
         if not self.data.labels:
             return None
         return np.bincount([each.stratum for each in examples], minlength=len(self.data.labels))
+
+    def fit_label_prior(self, model: Any, adapter: Tensors, shares: Sequence[float]) -> Shift:
+        """Return the shift with which an untrained adapter predicts these frequencies of the labels.
+
+        Args:
+            model: The result of `load_model`. If it has no trained weights that act as a bias, none is made.
+            adapter: Weights that favor no label.
+            shares: A positive frequency for each label.
+        """
+        bias, logs_S = (
+            model.output_bias if model.calibrated_bias is None else model.calibrated_bias,
+            np.log(shares),
+        )
+        trained = (name for name, each in model.adapter.parameters.items() if each is bias)
+        return {
+            name: (logs_S - logs_S.mean()).tolist() for name in trained if adapter[name].shape == logs_S.shape
+        }
 
     def split_example(self, example: ExampleT) -> Sequence[ExampleT]:
         """Return the windows in which `TaskModel.backward` takes a long example; by default, itself."""

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from contracts.job import JobKind
 from contracts.protocol.settlement import ABORTS_UNTIL_PAUSE
 from contracts.task import TaskSpec
-from contracts.task.privacy import DifferentialPrivacy, find_delta_violation
+from contracts.task.privacy import VOTE_JOBS, DifferentialPrivacy, find_delta_violation
 from contracts.task.training import StepRange
 from tier_local.common.errors import PolicyRefusalError
 from tier_local.common.rules import Rule
@@ -20,8 +20,6 @@ from tier_local.site.policy.schema import Policy
 DAY_S = 86_400
 MAX_FREE_RETRIES = 3
 """Retries that a charge of steps or of privacy covers. Each takes time, which the server can measure."""
-_VOTE_JOBS = 2
-"""The jobs of a voter in one round: the vote, and the check of the aggregate."""
 _REPLIES_OUTSIDE_ROUNDS = 7
 """A task's dry run and its statistics take two each, and its validation takes three."""
 _RESULT_USES: dict[str, JobKind] = {
@@ -113,7 +111,7 @@ def find_exceeded_daily_limit(
     # Every job starts with a precheck. A private result that is masked follows its masking key.
     per_update = 2 if spec.masks_updates and spec.privacy is not None else 1
     replies = _REPLIES_OUTSIDE_ROUNDS + trainings * (1 + training.max_inner_rounds * per_update)
-    replies += 2 * votes * _VOTE_JOBS if spec.votes_on_patients else 0
+    replies += 2 * votes * VOTE_JOBS if spec.votes_on_patients else 0
     steps = training.steps
     if records is not None:
         steps = training.select_steps(round_down_count(records, policy.min_group_records), 1).total
@@ -130,7 +128,7 @@ def find_exceeded_daily_limit(
 
 def count_granted_results(spec: TaskSpec, rounds: int, use: JobKind) -> int:
     """Return how many updates, votes, statistics or validations a grant of this many rounds permits."""
-    per_attempt = {"train": spec.training.max_inner_rounds, "evaluate": _VOTE_JOBS}
+    per_attempt = {"train": spec.training.max_inner_rounds, "evaluate": VOTE_JOBS}
     # Aborted rounds are repeated. Even a short task must last until the chain would pause it.
     repeats = max(rounds, ABORTS_UNTIL_PAUSE - 1)
     return (rounds + repeats) * per_attempt.get(use, 1)

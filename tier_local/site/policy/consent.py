@@ -289,12 +289,12 @@ class ConsentLedger:
             self._database.execute("INSERT INTO participants VALUES (?)", [entry])
 
     def add_offsets(self, task_digest: str, offsets: Sequence[float]) -> None:
-        """Store a private task's noisy label offsets, unless it has some: its ε covers only one draw."""
+        """Store a private task's noisy counts by label, unless it has some: its ε covers only one draw."""
         row = task_digest, json.dumps(offsets)
         self._database.execute("INSERT OR IGNORE INTO private_offsets VALUES (?, ?)", row)
 
     def find_offsets(self, task_digest: str) -> list[float] | None:
-        """Return the first offsets that `add_offsets` got for a task, if any."""
+        """Return the first values that `add_offsets` got for a task, if any."""
         rows = self._database.execute("SELECT offsets FROM private_offsets WHERE task = ?", [task_digest])
         return next((json.loads(text) for (text,) in rows), None)
 

@@ -18,6 +18,7 @@ from contracts.task.data import (
     is_builtin_kind,
 )
 from contracts.task.privacy import DifferentialPrivacy
+from contracts.task.probes import NO_SCORES_NOTICE
 from contracts.task.training import BUILTIN_TRAINER
 from tier_local.site.policy.budgets import count_granted_results, find_exceeded_daily_limit
 from tier_local.site.policy.schema import (
@@ -95,6 +96,8 @@ def describe_task(spec: TaskSpec, grant: Grant | None = None) -> dict[str, Facts
             f"your {privacy.unit}s"
         )
         egress["Training"] += ", with noise"
+        if spec.sends_noisy_size:
+            egress["Training"] += f", and a noisy count of your {privacy.unit}s, which weights them"
         egress["Privacy"] = (
             f"ε = {privacy.epsilon:g} and δ = 1 in {1 / privacy.delta:,.0f} per {privacy.unit}, for up to "
             f"{privacy.max_steps} steps and {privacy.max_validations} validations; "
@@ -105,7 +108,7 @@ def describe_task(spec: TaskSpec, grant: Grant | None = None) -> dict[str, Facts
             "that the model leaks, but never that it does not"
         )
     if training.secure_aggregation:
-        masked = "updates and votes" if spec.votes_on_patients else "updates"
+        masked = "updates and votes" if spec.has_exact_votes else "updates"
         egress["Masking"] = f"your network's server sees {masked} only as sums over hospitals"
     sections = {
         "The records": records,
@@ -125,13 +128,20 @@ def _describe_votes(spec: TaskSpec) -> str:
     if spec.probes is not None:
         return f"on {spec.probes.records:,} public probe records; none of your patients is used"
     if not spec.has_scores:
-        return "none on your patients. The task has no probe records, so it survives no dishonest network"
+        return f"none on your patients, and no ε is spent on any. {NO_SCORES_NOTICE}"
+    if spec.has_noisy_votes:
+        return (
+            "on your held-out patients, with noise that the task's ε covers. Your network's server gets the "
+            "sum of their changes in loss under each proposal, and the metric of each round's model. The hub "
+            "gets your network's metric, and shows the median over the networks"
+        )
     records = spec.data.max_vote_examples or "all"
     text = f"on {records} held-out records; your network's server gets the sum of their losses"
     if spec.data.loss_weights == "equal":
         text += f" in up to {len(get_strata(spec.data))} strata and a pool"
     if spec.heldout_metric:
         metric = "AUROC" if spec.heldout_metric == "auroc" else "accuracy"
+        text += ", their rounded number of events" if spec.heldout_metric == "auroc" else ""
         text += (
             f", and the {metric} of the initial and each round's model on them. The hub gets your network's "
             f"{metric}, and shows the median over the networks"

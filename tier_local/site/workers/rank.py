@@ -219,6 +219,11 @@ class RankWorker:
         result = run(examples=self._examples[method], progress=self._report_progress, **arguments)
         return result if self._rank == 0 else None
 
+    def fit_label_prior(self, **arguments: Any) -> object:
+        """Run `Learner.fit_label_prior`, which needs no examples."""
+        assert self._learner is not None
+        return self._learner.fit_label_prior(**arguments)
+
     compute_gradient = partialmethod(_run, "compute_gradient")
     evaluate = partialmethod(_run, "evaluate")
     evaluate_per_example = partialmethod(_run, "evaluate_per_example")

@@ -12,6 +12,7 @@ from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.training import StepRange
 from tier_local.common.compute import ComputeOptions
+from tier_local.learning.training.label_prior import Shift
 from tier_local.learning.training.learner import Learner, TrainedAdapter
 from tier_local.learning.training.scoring import StratumSums
 from tier_local.learning.training.task_model import AnyExample, ProgressCallback, Scores
@@ -166,6 +167,11 @@ class RemoteLearner:
         arguments = {"adapters": adapters, "is_pooled": is_pooled}
         sums = self._call("evaluate", examples, arguments, progress, (0, len(examples)))
         return {name: StratumSums(**fields) for name, fields in sums.items()}
+
+    def fit_label_prior(self, adapter: Tensors, shares: Sequence[float]) -> Shift:
+        """Return the result of `Learner.fit_label_prior`. Every worker computes it."""
+        arguments = {"adapter": adapter, "shares": list(shares)}
+        return dict(self._group.call("fit_label_prior", arguments, lambda: None)[0])
 
     def evaluate_per_example(
         self,

@@ -58,7 +58,9 @@ def test_two_networks_that_refuse_each_other_pause(tmp_path: Path) -> None:
 
 def test_a_sample_supplies_probes_only_if_its_author_says_that_it_is_public(tmp_path: Path) -> None:
     task = draft(tmp_path, warnings := [])
-    assert task.spec.probes is None
+    assert (task.spec.probes, task.spec.has_noisy_votes) == (None, True)
+    assert NO_SCORES_NOTICE not in "".join(warnings)
+    task = draft(tmp_path, warnings := [], epsilon=1)
     assert NO_SCORES_NOTICE in "".join(warnings)
     task.save(tmp_path / "task.toml")
     assert NO_SCORES_NOTICE in (tmp_path / "task.toml").read_text()

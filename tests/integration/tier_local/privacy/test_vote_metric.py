@@ -83,9 +83,10 @@ def test_the_aurocs_interval_holds_the_truth_although_events_are_few(risk_task: 
     def vote(records: int) -> StratumSums:
         events = np.arange(records) % 5 == 0
         table = RiskTable.from_records(0.5 * events + generator.normal(0, 0.4, records), events)
-        correct = round(records * table.compute_discrimination()["auroc"].value)
+        weight = 2 * int(events.sum())
+        correct = round(weight * table.compute_discrimination()["auroc"].value)
         return replace(
-            StratumSums.zeros(2), pooled_records=records, classified_records=records, correct_records=correct
+            StratumSums.zeros(2), pooled_records=records, classified_records=weight, correct_records=correct
         )
 
     for _ in range(400):

@@ -111,11 +111,28 @@ def test_recommendations_give_way_to_an_edit(change: dict[str, Any]) -> None:
     assert CHAT.update(change).to_spec().digest != CHAT.to_spec().digest
 
 
-@pytest.mark.parametrize(("mix", "noise"), [({"a": 0.9, "b": 0.1}, 4), ("equal", 4), ("examples", None)])
-def test_only_a_mix_of_labels_gets_noise_for_counting_them(mix: object, noise: float | None) -> None:
-    draft = PRIVATE.update({"data": {"kind": "choices", "labels": ["a", "b"], "stratum_weights": mix}})
-    noisy = draft.add_noise(lambda privacy: privacy.model_copy(update={"label_noise_multiplier": 4.0}))
-    assert noisy.to_spec().privacy.label_noise_multiplier == noise
+@pytest.mark.parametrize("mix", [{"a": 0.9, "b": 0.1}, "equal", None])
+def test_a_classifier_learns_the_hospitals_mix_unless_the_author_states_one(mix: object) -> None:
+    data = {"kind": "choices", "labels": ["a", "b"], "expected_shares": {"a": 0.5, "b": 0.5}}
+    draft = PRIVATE.update({"data": data | {"stratum_weights": mix}})
+    spec = draft.add_noise(
+        lambda privacy: privacy.model_copy(update={"label_noise_multiplier": 4.0})
+    ).to_spec()
+    assert (spec.data.stratum_weights, spec.training.start_at_label_counts) == (mix or "examples", not mix)
+    assert (spec.privacy.label_noise_multiplier, spec.sends_noisy_size) == (4, True)
+
+
+def test_noise_that_the_author_fixed_pays_for_no_count_and_no_vote() -> None:
+    noise = {"noise_multiplier": 1.5, "vote_noise_multiplier": 1, "statistics_noise_multiplier": 5}
+    spec = PRIVATE.update({"privacy": noise, "data": {"kind": "choices", "labels": ["a", "b"]}}).to_spec()
+    assert not any([spec.sends_noisy_size, spec.training.start_at_label_counts, spec.has_scores])
+
+
+@pytest.mark.parametrize(("size", "epsilon", "votes"), [(400, 8, True), (150, 8, False), (400, 1, False)])
+def test_votes_are_paid_for_only_where_they_can_tell(size: int, epsilon: float, votes: bool) -> None:
+    draft = PRIVATE.update({"hospital_size": size, "rounds": 5, "privacy": {"epsilon": epsilon}})
+    spec = draft.to_spec()
+    assert (spec.has_noisy_votes, spec.privacy.max_votes, draft.notice is None) == (votes, 12 * votes, votes)
 
 
 def test_a_language_model_with_labels_gets_a_classifiers_tolerance() -> None:

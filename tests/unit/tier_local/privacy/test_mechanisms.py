@@ -22,7 +22,7 @@ from tier_local.privacy.keys import Identity
 from tier_local.privacy.masking import MaskingSession, UnmaskedSum, dither
 from tier_local.privacy.noise import sample_gaussian, sample_patients
 
-SETTINGS = DifferentialPrivacy(**PRIVACY)
+SETTINGS = DifferentialPrivacy(**PRIVACY, max_votes=3)
 
 
 def test_noise_is_gaussian_and_sampling_is_poisson() -> None:
@@ -57,6 +57,12 @@ def test_epsilon_agrees_with_another_accountant(
     assert expected <= compute_epsilon(settings, Usage(train=steps, statistics=2)) < 1.005 * expected
 
 
+def test_the_epsilon_of_votes_agrees_with_another_accountant() -> None:
+    """The expected value is from the `PLDAccountant` of Google's dp-accounting, for 12 votes and 2 counts."""
+    settings = SETTINGS.model_copy(update={"vote_noise_multiplier": 2.5, "max_votes": 12})
+    assert 6.6279 <= compute_epsilon(settings, Usage(evaluate=12, statistics=2)) < 1.005 * 6.6279
+
+
 def test_counting_labels_costs_the_training_patients_one_gaussian_release() -> None:
     counting = SETTINGS.model_copy(update={"label_noise_multiplier": SETTINGS.statistics_noise_multiplier})
     assert compute_epsilon(counting, Usage(train=30)) == compute_epsilon(SETTINGS, Usage(30, statistics=1))
@@ -87,7 +93,6 @@ def test_calibration_spends_the_target_on_training_and_on_votes(
         {"training": {"trainer": "own"}, "plugin": "0x" + "11" * 32},
         {"data": {"max_vote_examples": 100}},
         {"data": {"stratum_weights": "equal"}},
-        {"privacy": {"label_noise_multiplier": 5}},
     ],
 )
 def test_a_combination_that_is_not_covered_is_invalid(changes: dict[str, Any]) -> None:

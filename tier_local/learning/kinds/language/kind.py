@@ -67,6 +67,7 @@ from tier_local.learning.models.language_model import load_model, require_precis
 from tier_local.learning.models.model_size import estimate_weight_bytes, get_context_length
 from tier_local.learning.models.tokenizer import get_control_tokens, load_tokenizer
 from tier_local.learning.training.adapters import create_initial_adapter
+from tier_local.learning.training.label_prior import Shift
 from tier_local.learning.training.task_model import LOSS, TRIVIAL, ProgressCallback, Scores, ShardedModel
 
 _REFERENCE_FACTOR = 4
@@ -219,9 +220,24 @@ class CausalLm(TaskKind[Example]):
             examples = [window for each in whole for window in self.split_example(each)]
         model = self.load_model(draft, ComputeOptions())
         adapter = public_init.initialize_from_texts(model, adapter, examples)
-        if draft.is_calibrated and draft.adapter.freeze_a and (shares := get_label_shares(draft.data)):
-            return public_init.start_at_label_shares(model, adapter, examples, shares)
+        shares = get_label_shares(draft.data)
+        if draft.training.start_at_label_counts and (labels := draft.data.labels):
+            shares = (1 / len(labels),) * len(labels)
+        if not (draft.is_calibrated and draft.adapter.freeze_a and shares):
+            return adapter
+        adapter = public_init.start_at_label_shares(model, adapter, examples, shares)
+        # A longer label is less likely only until its later tokens are learnt.
+        if draft.training.start_at_label_counts and max(map(len, self.encoder.label_token_ids)) == 1:
+            return public_init.remove_label_bias(model, adapter, examples)
         return adapter
+
+    def fit_label_prior(self, model: CausalLmModel, adapter: Tensors, shares: Sequence[float]) -> Shift:
+        """Fit the first column of the last B to random texts. A must have been fitted, and be frozen."""
+        records = public_init.generate_random_records(
+            self.tokenizer, self.data, public_init.SHIFT_TEXTS // 2, 0
+        )
+        examples = list(map(self.encoder.encode_untruncated, records))
+        return public_init.fit_shift(model, adapter, examples, shares)
 
     def export(self, spec: TaskSpec, tensors: Tensors, options: ExportOptions, folder: Path) -> None:
         """Write a PEFT adapter or a merged Transformers model, with the chat template used in training."""

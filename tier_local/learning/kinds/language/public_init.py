@@ -4,7 +4,7 @@ Each A becomes the whitened principal directions of its layer's inputs, much as 
 DP-SGD adds the same noise in every direction, so the directions that B sees should be few, informative and
 equally strong. Random tokens in the task's prompt find nearly the same directions as real texts do.
 
-Shapes: N positions, I inputs of a layer, R rank.
+Shapes: N positions, I inputs of a layer, O its outputs, R rank, S labels.
 """
 
 import math
@@ -28,6 +28,7 @@ from tier_local.learning.data.records import Message, Record, read_records
 from tier_local.learning.kinds.language.encoding import Example
 from tier_local.learning.kinds.language.model import CausalLmModel
 from tier_local.learning.training.attached_adapter import to_numpy
+from tier_local.learning.training.label_prior import Shift, apply_shift
 
 _MAX_FILE_BYTES = 16 << 20
 _MAX_POSITIONS = 2048
@@ -35,6 +36,9 @@ _DAMPING = 2.0
 """Directions up to this multiple of the weakest one are poorly estimated, and are not fully amplified."""
 _RANDOM_TEXT_TOKENS = (3, 12)
 _MIX_TEXTS, _MIX_BATCH_SIZE, _MIX_STEPS, _MIX_RATE = 32, 16, 20, 0.006
+SHIFT_TEXTS = 8
+_MAX_SHIFT_STEPS, _MAX_SHIFT_STEP, _SHIFT_TOLERANCE, _MIN_SLOPE_SHARE = 10, 1.0, 0.03, 0.25
+"""The second and third are in log odds."""
 
 
 def read_public_texts(path: Path, data: Data) -> Sequence[Record]:
@@ -117,6 +121,50 @@ def start_at_label_shares(
             gradient[:, 1:] = 0
         optimizer.step()
     return model.adapter.extract()
+
+
+def remove_label_bias(model: CausalLmModel, adapter: Tensors, examples: Sequence[Example]) -> Tensors:
+    """Return an adapter that favors no label, for a model whose labels are single tokens."""
+    few = examples[:SHIFT_TEXTS]
+    logs_S = model.classify(adapter, few, lambda *_: None).mean(axis=0)
+    return apply_shift(adapter, fit_shift(model, adapter, few, np.exp(-logs_S).tolist()))
+
+
+def fit_shift(
+    model: CausalLmModel, adapter: Tensors, examples: Sequence[Example], shares: Sequence[float]
+) -> Shift:
+    """Return the change to the last B's first column that multiplies the labels' odds by their shares.
+
+    It takes Gauss-Newton steps, which need no learning rate. It stops short where the model's last norm
+    saturates, because a longer change would drown what the texts say.
+    """
+    name = [each for each in model.adapter.parameters if each.endswith(".lora_B.weight")][-1]
+    labelled = [replace(each, stratum=label) for label in range(len(shares)) for each in examples]
+    model.adapter.load(adapter)
+    rows = model.prepare_training(labelled, range(len(labelled)), _MAX_SHIFT_STEPS * len(labelled))
+    shift_O, wanted_S, min_slope = np.zeros(len(adapter[name])), None, 0.0
+    for _ in range(_MAX_SHIFT_STEPS):
+        shifted = apply_shift(adapter, {name: shift_O.tolist()})
+        logs_S = model.classify(shifted, examples, lambda *_: None).mean(axis=0)
+        wanted_S = logs_S + np.log(shares) if wanted_S is None else wanted_S
+        missing_S = wanted_S - logs_S - (wanted_S - logs_S).mean()
+        if np.ptp(missing_S) < _SHIFT_TOLERANCE:
+            break
+        model.adapter.load(shifted)
+        slopes = []
+        for start in range(0, len(rows), len(examples)):
+            model.backward(rows[start : start + len(examples)], np.full(len(examples), -1 / len(examples)))
+            gradient = model.adapter.parameters[name].grad
+            assert gradient is not None
+            slopes.append(to_numpy(gradient[:, 0]))
+            model.adapter.module.zero_grad()
+        slopes_SO = np.array(slopes) - np.mean(slopes, axis=0)
+        min_slope = min_slope or _MIN_SLOPE_SHARE * float(np.linalg.norm(slopes_SO))
+        if not np.linalg.norm(slopes_SO) > min_slope:
+            break
+        step_S = missing_S * min(1, _MAX_SHIFT_STEP / np.ptp(missing_S))
+        shift_O += np.linalg.lstsq(slopes_SO, step_S, rcond=0.01)[0]
+    return {name: shift_O.tolist()}
 
 
 def _whiten(inputs_NI: Tensor, rank: int) -> Tensor:

@@ -527,5 +527,5 @@ def _build_data_spec(stats: _DatasetStats, system: str | None, image: ImageSetti
         system=system or stats.system or None,
         prompt="{text}" + (hint if stats.roles & {"prompt", "messages"} else hint.lstrip()),
         labels=labels,
-        stratum_weights=round_shares({label: counts[label] for label in labels}),
+        expected_shares=round_shares({label: counts[label] for label in labels}),
     )

@@ -151,11 +151,11 @@ def test_a_site_with_one_label_changes_nothing_and_can_score_the_other() -> None
     assert losses == pytest.approx(-np.log(0.5 / 51))
 
 
-def test_the_shared_model_has_the_drafts_risks_and_a_sites_own_model_the_sites(tmp_path: Path) -> None:
+def test_the_shared_model_has_the_stated_risks_and_a_sites_own_model_the_sites(tmp_path: Path) -> None:
     everyone, intensive_care = make_rows(920, 80), make_rows(240, 160)
     shares = collegium.draft(
         everyone, kind="tabular-classification", one_row_per_person=True, private=False
-    ).spec.data.stratum_weights
+    ).spec.data.expected_shares
     site = make_site(intensive_care, steps=80, stratum_weights=shares)
     trained, own = site.train(), compute_offsets(site.kind, site.examples)
     for rows, offsets, rate in ((intensive_care, own, 0.4), (everyone, None, 0.08)):

@@ -218,7 +218,7 @@ def test_the_command_shows_what_it_copied_and_is_private_by_default(
         copied = [
             data["inputs"],
             data["labels"],
-            data["stratum_weights"],
+            data["expected_shares"],
             *data["dictionary"].values(),
             *data["options"]["features"].values(),
         ]

@@ -1,0 +1,67 @@
+"""An unedited draft from a few balanced, invented rows predicts the hospitals' risks, and is voted on."""
+
+import numpy as np
+import pytest
+
+import collegium
+from tests.integration.tier_local.privacy.test_precision import TABLE, make_study
+from tests.support.kind_data import make_table
+from tests.support.local_policies import with_privacy
+from tests.support.simulated_network import TABLE as SMALL_TASK
+from tests.support.simulated_network import SimulatedNetwork
+from tier_local.common.errors import InnerRoundError
+from tier_local.common.rules import Rule
+from tier_local.learning.training import label_offsets
+from tier_local.site.policy.egress import PrivacyEvent, read_rows, select_events
+
+pytestmark = pytest.mark.usefixtures("no_memory_limit")
+INVENTED = [{"patient_id": f"I{at}", "age": 38 + 7 * at, "label": at % 2} for at in range(8)]
+ROWS = [row | {"hospital": "ab"[row["patient_id"] % 2]} for row in make_study(3000)]
+
+
+@pytest.fixture(scope="module")
+def task():
+    return collegium.draft(INVENTED, kind=TABLE, invented=True, rounds=2, warn=lambda _: None)
+
+
+@pytest.mark.parametrize("private", [True, False])
+def test_risks_are_the_hospitals_and_not_the_samples(task, tmp_path, private):
+    if not private:
+        task = collegium.draft(
+            INVENTED, kind=TABLE, invented=True, rounds=1, private=False, warn=lambda _: None
+        )
+    run = collegium.simulate(task, ROWS, site_column="hospital", validate=False, out=tmp_path / "run")
+    risk = np.mean([row["probability_1"] for row in run.predict(ROWS)])
+    assert risk == pytest.approx(np.mean([row["label"] for row in ROWS]), rel=0.3)
+    if private:
+        assert all(each.voter_metric.has_noise and each.voter_metric.trivial == 0.5 for each in run.rounds)
+        for log in tmp_path.rglob("egress.jsonl"):
+            charges = select_events(read_rows(log.parent), PrivacyEvent)
+            assert sum(each.count for each in charges if each.use == "evaluate") == 4
+            assert max(each.task_total.epsilon for each in charges) <= 8
+
+
+def test_one_of_two_networks_with_swapped_labels_pauses_the_task_in_round_1(task, tmp_path):
+    swapped = [row | {"label": 1 - row["label"]} if row["hospital"] == "b" else row for row in ROWS]
+    run = collegium.simulate(task, swapped, site_column="hospital", validate=False, out=tmp_path / "run")
+    assert ([each.outcome for each in run.rounds], run.alert.cause) == (["rejected"], "work_refused")
+
+
+@pytest.mark.parametrize("shares_noise", [False, True])
+def test_sites_start_at_their_noisy_counts_and_weigh_by_them(tmp_path, monkeypatch, shares_noise):
+    monkeypatch.setattr(label_offsets, "sample_gaussian", lambda count, _: np.full(count, 2.0))
+    draft = with_privacy(SMALL_TASK, noise_multiplier=2.0, label_noise_multiplier=6.0)
+    training = {"site_weights": "examples", "start_at_label_counts": True, "gradient_averaging": shares_noise}
+    rows = [make_table(size, size, prevalence=share) for size, share in ((20, 0.5), (160, 0.1))]
+    network = SimulatedNetwork(tmp_path, rows, draft, steps=1, learning_rate=1e-6, **training)
+    (bias,) = (each for each in network.train().values() if each.shape == (2,))
+    assert network.report.records == 24 + 164
+    assert bias[1] - bias[0] == pytest.approx(np.log(18 / 146) * 164 / 188, abs=1e-3)
+
+
+def test_no_vote_exceeds_the_budget(tmp_path):
+    network = SimulatedNetwork(tmp_path, [make_table(40)], with_privacy(SMALL_TASK, max_votes=2))
+    for _ in range(2):
+        assert network.evaluate(same=network.initial).losses_nats["parent"] == 0
+    with pytest.raises(InnerRoundError, match=Rule.PRIVACY_BUDGET.value):
+        network.evaluate(same=network.initial)
