@@ -8,7 +8,7 @@ names and times, and permit nothing. They only decide whether others wait for th
 from collections.abc import Collection, Iterable, Sequence
 from typing import Annotated, Literal, Self, get_args
 
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import BaseModel, ConfigDict, Field, PositiveInt
 
 from contracts.api.base import AddressText, Name, NonNegativeInt, ResponseModel, StrictInteger
 from contracts.digests import Digest
@@ -286,6 +286,7 @@ class Offer(LifecycleModel):
     `task` is null while the spec is a template, for which they are only asked for counts. `rounds` are those
     of the terms. `round` is the latest one, or 0 if the node has no seat in it. A task that the network
     has refused `is_over` too. `terms` are set if a hospital's approval makes the node sign them.
+    `training_s` and `committing_s` are their deadlines, with which a hospital compares its forecast.
     """
 
     spec_digest: Digest
@@ -293,6 +294,8 @@ class Offer(LifecycleModel):
     task: NonNegativeInt | None
     rounds: Annotated[StrictInteger, Field(ge=1, le=MAX_ROUNDS)] = 1
     terms: Terms | None = None
+    training_s: PositiveInt | None = None
+    committing_s: PositiveInt | None = None
     round: NonNegativeInt = 0
     is_over: bool = False
     waits: Annotated[tuple[Wait, ...], Field(max_length=MAX_WAITS)] = ()

@@ -146,6 +146,8 @@ def describe_task(
         spec_digest=view.terms.spec_digest,
         task=number,
         rounds=view.terms.rounds,
+        training_s=view.terms.training_s,
+        committing_s=view.terms.committing_s,
         round=view.rounds_requested if decision == "ready" and has_seat else 0,
         is_over=view.is_over or decision == "refused",
     )

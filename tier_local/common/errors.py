@@ -80,6 +80,10 @@ class DictionaryError(InvalidInputError):
         return CommandError(str(self), code="contradicts_dictionary", exit_code=self.exit_code)
 
 
+class NoForecastError(InvalidInputError):
+    """A task's rounds cannot be timed without records, or not now."""
+
+
 class DataLeftOutError(InvalidInputError):
     """A task would reject or truncate too much of a hospital's data."""
 

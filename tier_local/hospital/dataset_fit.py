@@ -49,12 +49,10 @@ class Lengths(BaseModel):
     Attributes:
         model_digest: That model.
         tokens: The middle one of each of up to 100 equal parts of the sorted lengths.
-        longest: The greatest length.
     """
 
     model_digest: Digest
     tokens: list[int]
-    longest: int
 
     @classmethod
     def from_check(cls, spec: TaskSpec, checked: "CheckResult") -> Self | None:
@@ -63,7 +61,7 @@ class Lengths(BaseModel):
             return None
         parts = min(_LENGTH_PARTS, len(tokens))
         middles = [tokens[(2 * part + 1) * len(tokens) // (2 * parts)] for part in range(parts)]
-        return cls(model_digest=spec.base_model.digest, tokens=middles, longest=tokens[-1])
+        return cls(model_digest=spec.base_model.digest, tokens=middles)
 
 
 class Provenance(BaseModel):

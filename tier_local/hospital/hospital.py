@@ -45,6 +45,7 @@ from tier_local.hospital.dataset_fit import (
 )
 from tier_local.hospital.datasets import DatasetProtection, Registration
 from tier_local.hospital.doctor import hospital_checks
+from tier_local.hospital.round_forecast import update_forecast
 from tier_local.hospital.summary import TaskSummary
 from tier_local.hospital.tasks import HospitalTask, InboxView
 from tier_local.learning.data.mapping import NO_MAPPING, SiteMapping
@@ -69,6 +70,7 @@ from tier_local.nvflare.runners.sandbox_profiles import build_site_profile, has_
 from tier_local.site import weights
 from tier_local.site.checkpoints import delete_checkpoints
 from tier_local.site.final_models import iter_final_model
+from tier_local.site.forecast import review_forecast
 from tier_local.site.gpu_queue import GpuLease
 from tier_local.site.offers import InboxState, read_offered_plugin
 from tier_local.site.permit import Inventory, LocalWork, SitePolicy
@@ -510,6 +512,9 @@ class Hospital:
             warnings.append(Risk("more_rounds", message))
         if grant:
             granted = details["The approval"] = describe_grant(spec, grant, policy)
+            if not set(grant.uses).isdisjoint(ROUND_USES):
+                granted["Forecast"], missed = review_forecast(self.settings.state_folder, spec, policy)
+                warnings += missed
             read_patients = cache(partial(self._read_patients, spec, grant.dataset, records))
             if "validate" in grant.uses:
                 granted["Precision"] = self._predict_precision(spec, grant, read_patients().size)
@@ -545,6 +550,13 @@ class Hospital:
             has_base_model=spec.base_model.source.kind != "none",
             warnings=warnings,
         )
+
+    def forecast(
+        self, spec: TaskSpec, grant: Grant, records: Path | None, progress: Callable[[str], None]
+    ) -> None:
+        """Time a round for the task's review, if the grant has rounds. `records` is as in `review_task`."""
+        if not set(grant.uses).isdisjoint(ROUND_USES):
+            update_forecast(self.settings.site_file(), spec, grant.dataset, records, progress)
 
     def find_conflict(self, spec: TaskSpec, dataset: str) -> CommandError | None:
         """Return why a data set's protection or stored columns rule out a task's approval, if they do.
@@ -938,7 +950,14 @@ class Hospital:
             kind, file, mapping.name_columns(named), lambda done: progress(f"checked {done} records"), mapping
         )
         checked.require_mostly_kept(mapping.max_left_out)
-        return self._register(spec, checked, register, mapping) if register else checked.summarize()
+        if register is None:
+            return checked.summarize()
+        report, policy = dict(self._register(spec, checked, register, mapping)), self.read_policy()
+        if (grant := policy.grants.get(spec.digest)) and not set(grant.uses).isdisjoint(ROUND_USES):
+            self.forecast(spec, grant, None, progress)
+            report["forecast"], missed = review_forecast(self.settings.state_folder, spec, policy)
+            report["warnings"] = [*report["warnings"], *(each.message for each in missed)]
+        return report
 
     def withdraw(
         self,

@@ -17,9 +17,11 @@ from tier_local.common.devices import describe_device, require_attention
 from tier_local.common.errors import InnerRoundError, ModelNotFoundError, PolicyRefusalError, redact_error
 from tier_local.common.report import PROGRESS_FILE
 from tier_local.learning.data.mapping import DEFAULT_MAX_LEFT_OUT
+from tier_local.learning.kinds.base import AnyKind
 from tier_local.learning.tasks.left_out import explain_left_out
 from tier_local.messages import JOB_KIND_LABELS
 from tier_local.site.cache import SiteCache
+from tier_local.site.forecast import DataSize, Forecast, read_forecast, review_forecast
 from tier_local.site.gpu_queue import is_gpu_in_use
 from tier_local.site.idle import evict_idle_models
 from tier_local.site.model import load_task_kind, select_workers
@@ -28,6 +30,7 @@ from tier_local.site.policy.resources import select_permitted_device, to_memory_
 from tier_local.site.policy.schema import Policy, read_policy
 from tier_local.site.records import SiteDataset
 from tier_local.site.settings import SiteFile
+from tier_local.site.timing import forecast_round, measure_dataset
 from tier_local.site.trial import TrialJob, run_trial
 from tier_local.site.weights import require_known_weights
 from tier_local.site.workers.group import WorkerGroup
@@ -61,11 +64,26 @@ def _check_lengths(work: str, encoded: SiteDataset, policy: Policy) -> Check:
 
 def check_task(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
     """Check a task's records and run a trial round, in this process, with a progress file of its own."""
-    with tempfile.TemporaryDirectory() as folder:
-        yield from _check_task(site.model_copy(update={"progress_file": Path(folder, PROGRESS_FILE)}), spec)
+    with tempfile.TemporaryDirectory() as folder, closing(SiteCache()) as cache, cache.use(site):
+        site = site.model_copy(update={"progress_file": Path(folder, PROGRESS_FILE)})
+        yield from _check_task(site, spec, cache)
 
 
-def _check_task(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
+def _check_forecast(site: SiteFile, spec: TaskSpec, cache: SiteCache) -> Iterator[Check]:
+    def measure_size(kind: AnyKind) -> DataSize:
+        own = site.select_dataset(spec.digest)
+        return DataSize.assume(spec) if own.dataset is None else measure_dataset(kind, own, spec)
+
+    forecast_round(site, spec, cache, measure_size)
+    text, risks = review_forecast(site.state_folder, spec, read_policy(site.policy_file))
+    is_measured = isinstance(read_forecast(site.state_folder, spec), Forecast)
+    yield (ok if is_measured else note)("forecast", text)
+    # The trial round reports a failure, and a task can wait for the next day.
+    for risk in (each for each in risks if each.code != "trial_failed"):
+        yield (note if risk.code == "reaches_daily_limit" else failed)("limits", risk.message)
+
+
+def _check_task(site: SiteFile, spec: TaskSpec, cache: SiteCache) -> Iterator[Check]:
     jobs: dict[JobKind, TrialJob] = {}
     labels = JOB_KIND_LABELS
     with suppress(PolicyRefusalError):  # Admission reports an unusable policy.
@@ -90,6 +108,9 @@ def _check_task(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
             jobs[kind] = TrialJob(permit, encoded)
             yield _check_lengths(work, encoded, permit.read_policy())
     if len(jobs) < len(JOB_KIND_LABELS):
+        # It can inform the decision about a task that is not approved yet.
+        if labels is JOB_KIND_LABELS and not read_policy(site.policy_file).approves(spec.digest):
+            yield from _check_forecast(site, spec, cache)
         return
     examples = {kind: job.dataset.examples for kind, job in jobs.items()}
     if spec.data.labels and len({each.stratum for each in examples["train"]}) == 1:
@@ -110,9 +131,9 @@ def _check_task(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
     min_records = read_policy(site.policy_file).min_group_records
     if spec.has_exact_votes and len(examples["evaluate"]) < min_records:
         yield note("voting", f"with fewer than {min_records} held-out records, this site adds none to votes")
+    yield from _check_forecast(site, spec, cache)
     try:
-        with closing(SiteCache()) as cache, cache.use(site):
-            result = run_trial(jobs["train"], jobs["evaluate"], cache)
+        result = run_trial(jobs["train"], jobs["evaluate"], cache)
         if site.workers is not None:
             yield ok("device", result.devices)
         yield ok("trial round", result.summary)

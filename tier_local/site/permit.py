@@ -82,6 +82,7 @@ class LocalWork:
     Attributes:
         purpose: `rehearse` is checked like a server's job, and `personalize` needs a task that may train and
             vote. An `audit` needs no approval of the task if the site's settings name a data set.
+            A `forecast` needs neither, and gets no record.
         spec: The task.
         use: The job to rehearse.
         model_digest: The shared model to personalize, for the consent ledger.
@@ -513,9 +514,9 @@ class LocalPermit(TaskPermit):
             _admit(scope)
         else:
             limit_memory(scope.require_policy().resources)
-            scope.is_admitted = True
+            scope.is_admitted = scope.purpose != "forecast"
         super().__init__(scope)
-        if scope.purpose == "rehearse" and self.spec.privacy is not None:
+        if scope.purpose in ("rehearse", "forecast") and self.spec.privacy is not None:
             # A trial must not miss the patients that it has chosen.
             everyone = self.spec.privacy.model_copy(update={"sample_rate": 1.0})
             self.spec = self.spec.model_copy(update={"privacy": everyone})

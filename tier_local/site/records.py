@@ -141,17 +141,17 @@ class InventoryPermit:
         """Count the records of one file. Raises `InvalidInputError` if it is unreadable or malformed."""
         return count_records(self._folder / name)
 
-    def count_units(self, unit: PrivacyUnit) -> int:
-        """Count the patients or the records of all files that are readable."""
-        return count_stored_units(self._folder, unit)
+    def count_units(self, unit: PrivacyUnit, names: Sequence[str] = RECORD_FILES) -> int:
+        """Count the patients or the records of the files that are readable."""
+        return count_stored_units(self._folder, unit, names)
 
     def read_lines(self, name: str) -> dict[int, Record]:
         """Return the records of one file by line number. Raises as `count` does."""
         return read_records_by_line(self._folder / name)
 
-    def read_unparsed(self) -> Iterator[bytes]:
-        """Yield the lines of all files that have any and are readable. The doctor reports the others."""
-        for name in RECORD_FILES:
+    def read_unparsed(self, names: Sequence[str] = RECORD_FILES) -> Iterator[bytes]:
+        """Yield the lines of the files that have any and are readable. The doctor reports the others."""
+        for name in names:
             with suppress(InvalidInputError):
                 yield from read_json_lines(self._folder / name)
 

@@ -35,8 +35,8 @@ from tier_local.site.settings import SiteFile
 
 CLOCK_TOLERANCE_S = 300
 """How far the clock may move backwards, to allow for NTP corrections."""
-Purpose = Literal["rehearse", "audit", "personalize"]
-"""The work for which a hospital's own staff can use a task's records."""
+Purpose = Literal["rehearse", "audit", "personalize", "forecast"]
+"""The work for which a hospital's own staff can use a task. All but a forecast may read its records."""
 _WAIVED_RULES: dict[Purpose | None, Collection[Rule]] = {
     None: (),
     "rehearse": {Rule.HOURS},
@@ -44,6 +44,7 @@ _WAIVED_RULES: dict[Purpose | None, Collection[Rule]] = {
     "personalize": {Rule.HOURS, Rule.EXPIRED, Rule.PRIVACY},
     # An audit informs the decision about a task, so the policy need not accept the task yet.
     "audit": set(Rule) - {Rule.PLUGINS, Rule.DATASETS},
+    "forecast": set(Rule) - {Rule.PLUGINS},
 }
 """The results of `find_refusals` that do not count. A pause is not among them."""
 _WAIVED_FOR_DELIVERY = set(Rule) - {Rule.TASKS, Rule.HOURS}

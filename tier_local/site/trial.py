@@ -16,6 +16,7 @@ from tier_local.learning.plugins.store import find_plugin
 from tier_local.learning.training.token_budget import EVALUATION_SCALE, TokenBudget
 from tier_local.privacy.noise import Patients
 from tier_local.site.cache import SiteCache
+from tier_local.site.forecast import format_bytes
 from tier_local.site.model import ProgressReporter, SiteModel, load_model
 from tier_local.site.permit import LocalPermit, PermittedRecords
 from tier_local.site.records import Selection, SiteDataset
@@ -50,11 +51,11 @@ def run_trial(training: TrialJob, vote: TrialJob, cache: SiteCache) -> TrialResu
     site, spec = training.permit.site, training.permit.spec
     site.log_locally("the doctor's trial round begins; its results are discarded")
     is_builtin = spec.training.trainer == BUILTIN_TRAINER
-    start = _build_zeros(spec) if is_builtin else recompute_initial_adapter(site, spec)
+    start = build_zeros(spec) if is_builtin else recompute_initial_adapter(site, spec)
     _train(training, start, cache)
     model = _vote(vote, start, cache)
     assert model.learner is not None
-    peak = _format_bytes(model.learner.measure_peak_bytes())
+    peak = format_bytes(model.learner.measure_peak_bytes())
     where = "GPU" if (model.workers.device_type if model.workers else model.device.type) == "cuda" else "main"
     summary = f"training and a vote on the longest records succeeded; peak {peak}"
     summary += f" of {where} memory{' per worker' if model.workers else ''}"
@@ -161,10 +162,6 @@ def _select(job: TrialJob, model: SiteModel, max_rows: int, scale: int) -> Itera
         yield job.dataset.filter([index in chosen for index in range(len(windows))])
 
 
-def _build_zeros(spec: TaskSpec) -> Tensors:
+def build_zeros(spec: TaskSpec) -> Tensors:
     """Return an adapter that needs the same time and memory as the initial one, which is not at hand."""
     return {tensor.name: np.zeros(tensor.shape, tensor.numpy_dtype) for tensor in spec.manifest.tensors}
-
-
-def _format_bytes(size_bytes: int) -> str:
-    return f"{size_bytes / 1e9:.1f} GB" if size_bytes >= 1e9 else f"{size_bytes / 1e6:.1f} MB"

@@ -87,6 +87,8 @@ def format_report(result: Mapping[str, Any]) -> str:
         lines.append(f"Registered as the data set {result['dataset']}.")
         lines += (f"Revoked: {each}." for each in result["revoked"])
         lines += (f"Extended to these records: {each}." for each in result["extended"])
+    if "forecast" in result:
+        lines.append(f"Forecast: {result['forecast']}.")
     return "\n".join(lines)
 
 

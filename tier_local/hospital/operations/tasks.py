@@ -113,6 +113,23 @@ def review_task(hospital: Hospital, digest: TaskDigest, choices: GrantChoices) -
     )
 
 
+def _forecast(
+    hospital: Hospital, spec: TaskSpec, grant: Grant, progress: Callable[[str], None]
+) -> OfferReview:
+    hospital.forecast(spec, grant, None, progress)
+    return hospital.review_task(spec, grant)
+
+
+@Operation(route="POST /v1/tasks/{digest}/forecast", command=None, scope=Scope.POLICY, for_reviewers=True)
+def forecast_task(hospital: Hospital, digest: TaskDigest, choices: GrantChoices) -> Deferred[OfferReview]:
+    """Time a round of an offered task on synthetic examples, and describe an approval with that forecast.
+
+    The hospital must have the task's base model.
+    """
+    spec = hospital.find_offer(digest)
+    return Deferred(partial(_forecast, hospital, spec, choices.plan(hospital, spec)))
+
+
 def _confirm_approval(
     hospital: Hospital,
     choices: GrantChoices,
@@ -131,14 +148,15 @@ def _confirm_approval(
             remedy = "omit --records, or replace them with `collegium hospital dataset`"
             raise bad_input(f"{grant.dataset} has records: {remedy}", "dataset_exists")
         hospital.require_own_data_folder()
-    review = hospital.review_task(spec, grant, records.save() if records else None)
+    hospital.forecast(spec, grant, file := records.save() if records else None, print_status)
+    review = hospital.review_task(spec, grant, file)
     print_status(review.describe_fully() + "\n")
     if not yes:
         # Only the approval recomputes the initial adapter, because the site remembers the result.
         hospital.require_approvable(spec, grant, lambda *_: True)
         print_status("Compare the digest and the rounds with those that the consortium's council signed.")
         confirm(f"let {review.name} use the data set {grant.dataset} of {hospital.settings.name}")
-    return task | {"grant": grant}
+    return task | {"grant": grant, "reviewed": review, "asks": not yes}
 
 
 def _approve(
@@ -147,8 +165,11 @@ def _approve(
     grant: Grant,
     seen: Policy,
     file: Path | None,
+    needs_forecast: bool,
     progress: Callable[[str], None],
 ) -> OfferReview:
+    if needs_forecast:
+        hospital.forecast(spec, grant, None, progress)
     progress("checking the records and the initial adapter")
     hospital.approve_task(spec, grant, _build_start_check(spec, file), seen)
     return hospital.review_task(spec)
@@ -185,13 +206,15 @@ def approve_task(
     ] = None,
     spec: TaskSpec | None = None,
     grant: Grant | None = None,
+    reviewed: OfferReview | None = None,
+    asks: bool = False,
 ) -> Deferred[OfferReview]:
     """Grant a task some uses of one data set, new or existing.
 
-    The command first shows what the task does with your records and what it risks. This replaces any earlier
-    approval. A task without differential privacy first needs a waiver. You must accept the weights of a base
-    model, and of an initial adapter that differs from the recomputed one. At a single hospital, the node then
-    signs the task's terms.
+    The command first shows what the task does with your records and what it risks, and how long a round
+    takes. This replaces any earlier approval. A task without differential privacy first needs a waiver. You
+    must accept the weights of a base model, and of an initial adapter that differs from the recomputed one.
+    At a single hospital, the node then signs the task's terms.
     """
     spec = spec or hospital.find_offer(digest)
     grant = grant or choices.plan(hospital, spec)
@@ -199,7 +222,7 @@ def approve_task(
     # What needs no record fails at once, and not as a job.
     if conflict := hospital.find_conflict(spec, grant.dataset):
         raise conflict
-    approve = partial(_approve, hospital, spec, grant, hospital.read_policy(), file)
+    approve = partial(_approve, hospital, spec, grant, hospital.read_policy(), file, reviewed is None)
     if records is None:
         return Deferred(approve)
 
@@ -207,11 +230,27 @@ def approve_task(
         if "base-model" in grant.outside_weights:
             hospital.require_approvable(spec, grant, _build_start_check(spec, file))
             models.fetch_model.perform(caller, hospital=hospital, digest=digest, spec=spec)
+            if reviewed is not None:
+                _confirm_forecast(hospital, spec, grant, records.save(), reviewed, asks=asks)
         approve(progress)
         _register_first_records(hospital, caller, spec, grant.dataset, records)
         return hospital.review_task(spec)
 
     return Deferred(approve_and_register)
+
+
+def _confirm_forecast(
+    hospital: Hospital, spec: TaskSpec, grant: Grant, records: Path, reviewed: OfferReview, *, asks: bool
+) -> None:
+    """Show the warnings that had to wait for the base model, and ask again if there are any."""
+    hospital.forecast(spec, grant, records, print_status)
+    new = [
+        each for each in hospital.review_task(spec, grant, records).warnings if each not in reviewed.warnings
+    ]
+    for risk in new:
+        print_status(f"WARNING ({risk.code}): {risk.message}")
+    if new and asks:
+        confirm(f"approve {spec.name} all the same")
 
 
 def _register_first_records(

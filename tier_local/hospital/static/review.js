@@ -102,6 +102,8 @@ function buildDecision(task, datasets, { token, refresh }, showPlan) {
       (error) => Promise.reject(error.code === "outside_initial_adapter" ? new Error(OUTSIDE_START) : error));
     confirm([
       el("div.field", listFacts(planned.details[APPROVAL])),
+      planned.details[APPROVAL].Forecast && el("div.field",
+        action("button.btn", "Time a round", status, (report) => runJob(report, `${path}/forecast?${query}`, "POST").then(preview))),
       el("p", dataset ? `The data set has ${formatCount(dataset.records)} records.` : "The data set is new.",
         " The approval also covers records that your operator later registers there for this task.",
         task.terms.length > 0 && " It accepts the consortium's terms too."),
@@ -142,10 +144,11 @@ function buildPreparation(task, datasets, { token, refresh }) {
     if (task.has_base_model) await fetchModel(report);
     report("uploading");
     const query = new URLSearchParams({ register: true, one_row_per_person: values.has("single") });
-    const { usable, rejected, warnings, identifiers } = await runJob(report, `${path}/dataset?${query}`, "POST", values.get("records"));
+    const { usable, rejected, warnings, identifiers, forecast } = await runJob(report, `${path}/dataset?${query}`, "POST", values.get("records"));
     const found = Object.keys(identifiers ?? {});
     fill(form,
       note("good", `${formatCount(usable)} records are registered as ${task.grant.dataset}.`),
+      forecast && el("p", `Forecast: ${forecast}.`),
       [...rejected.map((each) => `${formatCount(each.records)} rejected: ${each.reason}`), ...warnings].map((text) => note("warn", text)),
       found.length > 0 && note("warn", `The records seem to contain direct identifiers, which a model may memorize: ${found.join(", ")}.`),
       el("button.btn", { type: "button", onclick: refresh }, "Done"));

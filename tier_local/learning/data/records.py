@@ -326,10 +326,10 @@ def names_patients(path: Path) -> bool:
     return _scan_file(path, read_file_version(path)).patients > 0
 
 
-def count_stored_units(folder: Path, unit: PrivacyUnit) -> int:
+def count_stored_units(folder: Path, unit: PrivacyUnit, names: Iterable[str] = RECORD_FILES) -> int:
     """Count a data set's patients or records without parsing a line. Unreadable files count as empty."""
     count = 0
-    for file in map(folder.joinpath, RECORD_FILES):
+    for file in map(folder.joinpath, names):
         with suppress(InvalidInputError):
             scan = _scan_file(file, read_file_version(file))
             count += scan.lines if unit == "record" else scan.patients + scan.unnamed

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, ClassVar, Generic
+from typing import Any, ClassVar, Generic, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -289,6 +289,13 @@ def review_tokens(records: Sequence[Inspection]) -> list[str]:
     return warnings
 
 
+class CacheUse(NamedTuple):
+    """The share of a data set whose activations a model can keep, and the main memory that takes."""
+
+    share: float
+    size_bytes: int
+
+
 class TaskKind(ModelLoader[ExampleT], RecordEncoder[ExampleT]):
     """A kind of task, set up for one task's data section and base model. Get one from `load_kind`.
 
@@ -350,6 +357,21 @@ class TaskKind(ModelLoader[ExampleT], RecordEncoder[ExampleT]):
     def estimate_cost(self, spec: TaskSpec) -> Mapping[str, float]:
         """Estimate `weight_bytes`, `step_memory_bytes` and `step_core_seconds`; empty if they are unknown."""
         return {}
+
+    def estimate_cache(self, spec: TaskSpec, length: float) -> CacheUse:
+        """Estimate how much the model keeps of what it computes once for examples of this total length."""
+        return CacheUse(1.0, 0)
+
+    @abstractmethod
+    def build_trial_example(self, length: int, targets: int, stratum: int, seed: int) -> ExampleT:
+        """Return a random variant of `build_synthetic_example`'s result, to time a round on.
+
+        Args:
+            length: About its `length`.
+            targets: The tokens of its completion, if the kind has one.
+            stratum: Its stratum.
+            seed: Another one gives an example that no cache knows.
+        """
 
     @abstractmethod
     def create_initial_adapter(self, draft: TaskSpec) -> Tensors:

@@ -350,6 +350,22 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
             return None
         return ArrayExample(_to_array(arrays[0]), _to_array(arrays[1]), stratum)
 
+    def build_trial_example(self, length: int, targets: int, stratum: int, seed: int) -> ArrayExample:
+        """Resize the first axis of the synthetic example, and change its inputs."""
+        example, random = self.build_synthetic_example(stratum), np.random.default_rng(seed)
+        assert example is not None
+        inputs, target = np.atleast_1d(example.inputs), example.target
+        rows = max(1, length * len(inputs) // example.length)
+        if target.shape[:1] == inputs.shape[:1]:
+            target = np.resize(target, (rows, *target.shape[1:]))
+        shape = rows, *inputs.shape[1:]
+        values = (
+            random.random(shape)
+            if inputs.dtype == np.float32
+            else random.integers(inputs.max() + 1, size=shape)
+        )
+        return ArrayExample(values.astype(inputs.dtype), target, stratum)
+
     def load_model(self, spec: TaskSpec, compute: ComputeOptions) -> "ModuleModel":
         """Build the model from the task's seed."""
         return ModuleModel(self, spec, compute.device)

@@ -215,6 +215,8 @@ def check_data(
     progress: Callable[[int], None] = lambda _: None,
     mapping: SiteMapping = NO_MAPPING,
     on_contradictions: Callable[[list[str]], None] = refuse_contradictions,
+    *,
+    encodes: bool = True,
 ) -> CheckResult:
     """Convert every row as the trainer would, and collect the usable and the rejected ones.
 
@@ -225,6 +227,7 @@ def check_data(
         progress: Called every 1,000 rows with the number done.
         mapping: The site's units and spellings. Its names must be among the `columns`.
         on_contradictions: Gets what contradicts the task's dictionary. By default, that refuses the data.
+        encodes: If false, rows are only parsed, which is faster but misses some faults.
 
     Raises:
         DictionaryError: The data contradicts the dictionary.
@@ -234,7 +237,7 @@ def check_data(
     result = CheckResult(kind.data, _detect_layouts(kind, open_tables(data), columns or {}, mapping))
     bins, limit = kind.list_bins(), kind.data.max_tokens
     unusable, inspections = defaultdict[RowFile, dict[int, str]](dict), []
-    for done, (file, row, checked) in enumerate(check_rows(kind, result.layouts, check), 1):
+    for done, (file, row, checked) in enumerate(check_rows(kind, result.layouts, check, encodes=encodes), 1):
         if done % _PROGRESS_RECORDS == 0:
             progress(done)
         site = file.sites.get(row.number, "") if isinstance(file, PooledTable) else ""

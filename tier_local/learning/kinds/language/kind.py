@@ -32,6 +32,7 @@ from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.records import InvalidRecordError, Message, Record, RecordReader, sample_evenly
 from tier_local.learning.data.row_files import RowFile
 from tier_local.learning.kinds.base import (
+    CacheUse,
     DraftRequest,
     EncodedDataset,
     Exchange,
@@ -42,6 +43,7 @@ from tier_local.learning.kinds.base import (
 )
 from tier_local.learning.kinds.features import TOKEN_BINS
 from tier_local.learning.kinds.language import generation, public_init
+from tier_local.learning.kinds.language.activation_cache import MAX_BYTES
 from tier_local.learning.kinds.language.columns import detect_columns, resolve_roles
 from tier_local.learning.kinds.language.encoding import Encoder, Example
 from tier_local.learning.kinds.language.export import export_model
@@ -53,7 +55,7 @@ from tier_local.learning.kinds.language.layouts import (
 )
 from tier_local.learning.kinds.language.model import CausalLmModel
 from tier_local.learning.kinds.language.objectives import NextTokenObjective
-from tier_local.learning.kinds.language.sizing import estimate_step_cost
+from tier_local.learning.kinds.language.sizing import estimate_cached_token_bytes, estimate_step_cost
 from tier_local.learning.kinds.language.suggestions import require_data, suggest_settings
 from tier_local.learning.kinds.metrics import (
     compute_risk_metrics,
@@ -70,6 +72,7 @@ from tier_local.learning.training.adapters import create_initial_adapter
 from tier_local.learning.training.label_prior import Shift
 from tier_local.learning.training.task_model import LOSS, TRIVIAL, ProgressCallback, Scores, ShardedModel
 
+_TRIAL_VOCABULARY = 1000
 _REFERENCE_FACTOR = 4
 """A scored completion may be this many times as long as its reference, or fill `planned_tokens`."""
 
@@ -184,6 +187,23 @@ class CausalLm(TaskKind[Example]):
     def build_synthetic_example(self, stratum: int) -> Example:
         """Return an example of `planned_tokens` tokens."""
         return self.encoder.build_synthetic_example(stratum)
+
+    def build_trial_example(self, length: int, targets: int, stratum: int, seed: int) -> Example:
+        """Return random tokens after those of any image."""
+        example, images = self.encoder.build_synthetic_example(stratum), self.encoder.images
+        start = int(np.flatnonzero(example.input_ids != example.input_ids[-1])[-1]) + 1 if images else 0
+        length = max(length, start + 2)
+        ordinary = np.setdiff1d(np.arange(_TRIAL_VOCABULARY), list(self.tokenizer.added_tokens_decoder))
+        ordinary = ordinary[ordinary < len(self.tokenizer)]
+        input_ids = np.random.default_rng(seed).choice(ordinary, length).astype(np.int32)
+        input_ids[:start] = example.input_ids[:start]
+        first_target = length if self.data.labels else max(1, start, length - max(1, targets))
+        return Example(input_ids, np.arange(length) >= first_target, stratum, image=example.image)
+
+    def estimate_cache(self, spec: TaskSpec, length: float) -> CacheUse:
+        """Estimate the cached output of the frozen blocks."""
+        needed_bytes = length * estimate_cached_token_bytes(spec, self.model_folder)
+        return CacheUse(min(1.0, MAX_BYTES / max(1, needed_bytes)), int(min(MAX_BYTES, needed_bytes)))
 
     def load_model(self, spec: TaskSpec, compute: ComputeOptions) -> CausalLmModel:
         """Load the base model, and attach the task's adapter."""

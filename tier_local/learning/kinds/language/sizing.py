@@ -131,6 +131,14 @@ def estimate_step_cost(spec: TaskSpec, folder: Path) -> StepCost:
     )
 
 
+def estimate_cached_token_bytes(spec: TaskSpec, folder: Path) -> int:
+    """Return the size of a token's output of the frozen blocks below the adapter; 0 if there are none."""
+    text = (model := build_empty_model(folder)).config.get_text_config()
+    if _count_trained_blocks(spec, model) == text.num_hidden_layers:
+        return 0
+    return int(text.hidden_size) * (4 if spec.base_model.precision == "float32" else 2)
+
+
 def allows_checkpointing(spec: TaskSpec) -> bool:
     """Return whether a task's other settings would be valid with `gradient_checkpointing`."""
     return find_conflict(spec.features | {Feature.CHECKPOINTING: True}) is None

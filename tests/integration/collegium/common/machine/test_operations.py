@@ -61,7 +61,14 @@ WITHOUT_ROUTE = {
     "hospital": {"recover_privacy_budget", "cache_model", "recalibrate_run"},
     "node": {"validate_adapter", "submit_message", "consent_to_member", "set_payee", "transfer_group"},
 }
-UNAUDITED = {"run_doctor", "inspect_plugin", "cache_model", "recalibrate_run", "validate_adapter"}
+UNAUDITED = {
+    "run_doctor",
+    "forecast_task",
+    "inspect_plugin",
+    "cache_model",
+    "recalibrate_run",
+    "validate_adapter",
+}
 """Apart from GET, these alone change nothing of an installation."""
 DOWNLOAD = "download_export"
 """It changes nothing and has no command, but the log must say who took a model."""
