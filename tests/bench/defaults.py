@@ -66,7 +66,7 @@ def _make_diagnoses(count: int, seed: int) -> Rows:
     means, rng = np.random.default_rng(0).normal(0, 0.6, (_DIAGNOSES, _FEATURES)), np.random.default_rng(seed)
     return [
         {
-            f"test_{name}": round(50 + 10 * rng.normal(mean), 1)
+            f"test_{name}": round(100 + 10 * rng.normal(mean), 1)
             for name, mean in zip("abcdefghijkl", means[label], strict=True)
         }
         | {"patient_id": f"D{seed}-{at}", "label": f"diagnosis {'ABCDEFGH'[label]}"}
