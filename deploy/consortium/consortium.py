@@ -34,18 +34,17 @@ from tier_local.learning.data.records import (
     TEST_FILE,
     TRAINING_FILE,
     count_lines,
-    count_stored_units,
     read_records,
     read_records_by_line,
 )
-from tier_local.site.policy.budgets import find_delta_refusal
-from tier_local.site.policy.schema import ROOT_DATASET, VALIDATION_USES, Policy, read_policy
+from tier_local.site.policy.schema import VALIDATION_USES, Policy, read_policy
 from tier_local.site.simulated import (
     DEFAULT_APPROVAL,
     ApprovalOptions,
     create_simulated_hospital,
     describe_simulated_consent,
     find_opt_ins,
+    find_simulated_delta_refusal,
 )
 
 MIN_NETWORKS = 2
@@ -305,12 +304,10 @@ class Consortium:
                     ) from None
 
     def _require_small_delta(self, network: str) -> None:
-        if (privacy := self.task.spec.privacy) is None:
-            return
         for site, policy in self.read_policies(network).items():
-            units = count_stored_units(self.data_folders[network][site], privacy.unit)
-            refusal = find_delta_refusal(privacy, units)
-            if refusal and not policy.get_dataset(ROOT_DATASET).privacy_waived:
+            if refusal := find_simulated_delta_refusal(
+                policy, self.task.spec, self.data_folders[network][site]
+            ):
                 raise InvalidInputError(f"{network}/{site} would refuse the task: {refusal.detail}")
 
     def _plan_with_true_shares(self) -> TaskSpec:

@@ -7,7 +7,6 @@ from typing import Any
 
 from collegium.common.cli.output import print_status
 from contracts.task.base_model import FolderSource
-from contracts.task.data import require_language_data
 from deploy.consortium.deployed.consortium import LocalDeployment
 from deploy.consortium.layout import RunLayout
 from deploy.consortium.simulation import simulate
@@ -119,7 +118,10 @@ def draft_trial(data: Path, profile: Profile, options: DemoOptions) -> tuple[Tas
         # All hospitals are on this machine, so short updates expose nothing.
         | {"inner_rounds": 1, "min_inner_steps": 1, "schedule": None},
     )
-    records = _TOKENS * DEMO_PARAMETERS // (parameters * require_language_data(task.spec.data).planned_tokens)
+    lengths = task.settings["data"]
+    records = (
+        _TOKENS * DEMO_PARAMETERS // (parameters * lengths.get("expected_tokens", lengths["max_tokens"]))
+    )
     return trial, min(_MAX_RECORDS, max(_MIN_RECORDS, records))
 
 

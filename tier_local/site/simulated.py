@@ -18,6 +18,7 @@ from contracts.task.compatibility import Feature, find_conflict
 from contracts.task.training import MIN_MASKING_SITES
 from tier_local.common.errors import InvalidInputError, PolicyRefusalError
 from tier_local.common.network import Network, Site
+from tier_local.learning.data.records import count_stored_units
 from tier_local.privacy.keys import Identity
 from tier_local.site.policy import consent
 from tier_local.site.policy.approval import (
@@ -29,6 +30,7 @@ from tier_local.site.policy.approval import (
     set_plugin_approval,
     with_dataset,
 )
+from tier_local.site.policy.budgets import find_delta_refusal
 from tier_local.site.policy.defaults import build_default_policy, write_policy
 from tier_local.site.policy.description import summarize_grant
 from tier_local.site.policy.schema import (
@@ -112,6 +114,15 @@ def approve_simulated_task(policy_file: Path, spec: TaskSpec, options: ApprovalO
         if find_privacy_gap(policy.privacy, dataset, spec):
             dataset = dataset.model_copy(update={"privacy_waived": True})
         replace_policy(policy_file, with_dataset(policy, ROOT_DATASET, dataset))
+
+
+def find_simulated_delta_refusal(
+    policy: Policy, spec: TaskSpec, data_folder: Path
+) -> PolicyRefusalError | None:
+    """Return the refusal of a simulated hospital whose data set is too large for a task's δ."""
+    if spec.privacy is None or policy.get_dataset(ROOT_DATASET).privacy_waived:
+        return None
+    return find_delta_refusal(spec.privacy, count_stored_units(data_folder, spec.privacy.unit))
 
 
 def describe_simulated_consent(policy: Policy, spec: TaskSpec) -> str:
