@@ -19,6 +19,7 @@ from contracts.task.privacy import (
     fit_delta,
 )
 from contracts.task.tags import Tags, get_tags
+from contracts.task.training import can_average_shares
 
 DraftSettings = Mapping[str, Any]
 """The keys of a draft, as parsed TOML."""
@@ -36,6 +37,8 @@ JSON_KEYS = ("data.json_schema",)
 """The keys whose value is a JSON document of its own, and not a table of settings."""
 
 _SHORT_ROUND_STEPS, _SHORT_ROUND_TOLERANCE_NATS = 30, 0.056
+_SKEW_NATS, _PRIVATE_SKEW_NATS = 0.2, 0.1
+"""What a step towards a specialist's mix of labels costs the others. Ten noisy steps go less far."""
 _LORA_METHODS = ("lora", "rslora", "dora")
 _MIN_INNER_STEPS = 10
 _MAX_VOTE_EXAMPLES = 256
@@ -235,11 +238,19 @@ def _recommend_for_module(given: DraftSettings, records: int) -> DraftSettings:
 def _recommend_for_labels(given: DraftSettings) -> DraftSettings:
     """Let a classifier learn the hospitals' mix of labels, unless the author states another."""
     is_learnt = get_setting(given, "data.stratum_weights", "examples") == "examples"
-    is_counted = is_learnt and not given.get("start_from") and _can_count(given)
-    return {
-        "data": {"stratum_weights": "examples"},
-        "training": {"start_at_label_counts": is_counted or None},
+    is_counted, training = is_learnt and _can_count(given), get_setting(given, "training", {})
+    is_private = bool(given.get("privacy"))
+    can_average = isinstance(training, Mapping) and can_average_shares(
+        _get_tags(given), training, is_private=is_private
+    )
+    # Trained weights hold their mix already, or say that they average it.
+    is_new = is_counted and not given.get("start_from")
+    averages = is_new and can_average and get_setting(given, "training.averages_label_shares", True)
+    counting = {
+        "averages_label_shares": averages or None,
+        "start_at_label_counts": (is_new and not averages) or None,
     }
+    return {"data": {"stratum_weights": "examples"}, "training": counting}
 
 
 def _can_count(given: DraftSettings) -> bool:
@@ -261,7 +272,14 @@ def _recommend_tolerance(given: DraftSettings, records: int) -> float:
         total = sum(shares := [_get_number({"share": each}, "share", 1e-9) for each in mix.values()])
         nats = min(nats, 0.4 * sum(each / total * math.log(total / each) for each in shares))
     step = _get_tags(given).score_step
-    return min(float(f"{nats:.2g}"), MAX_DRAFTED_TOLERANCE_NATS * step)
+    nats = min(float(f"{nats:.2g}"), MAX_DRAFTED_TOLERANCE_NATS * step)
+    labels, is_learnt = (
+        get_setting(given, "data.labels"),
+        get_setting(given, "data.stratum_weights") == "examples",
+    )
+    if is_learnt and isinstance(labels, list) and len(labels) > 2 and step < 1:
+        return max(nats, _PRIVATE_SKEW_NATS if given.get("privacy") else _SKEW_NATS)
+    return nats
 
 
 def _recommend_for_privacy(given: DraftSettings, units: int, max_rate: float) -> DraftSettings:

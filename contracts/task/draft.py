@@ -265,8 +265,8 @@ def _abbreviate(settings: DraftSettings) -> dict[str, Any]:
 def _list_noise_keys(spec: DraftSettings) -> set[str]:
     keys = {"noise_multiplier", "vote_noise_multiplier", "statistics_noise_multiplier"}
     has_mix = get_setting(spec, "data.labels") and get_setting(spec, "data.stratum_weights") != "examples"
-    is_counted = get_setting(spec, "training.start_at_label_counts") or (
-        get_setting(spec, "training.site_weights") == "examples"
+    is_counted = get_setting(spec, "training.site_weights") == "examples" or any(
+        get_setting(spec, f"training.{key}") for key in ("averages_label_shares", "start_at_label_counts")
     )
     return keys | {"label_noise_multiplier"} if has_mix or is_counted else keys
 

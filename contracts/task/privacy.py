@@ -80,7 +80,7 @@ class DifferentialPrivacy(SpecModel):
         hospital_size: The patients that the task expects at a typical hospital: the draft's, rounded up. It
             decides which metrics a validation shows. Without it, a validation shows all.
         label_noise_multiplier: The noise of a hospital's count of its training patients by label, which it
-            draws once per task. A stated mix of labels, `start_at_label_counts` and weights by size need it.
+            draws once per task. A mix of labels, stated or counted, and weights by size need it.
         calibrated: Keep a classifier's probabilities right. Without a base model or with a frozen
             A, it starts at the labels' mix. A patient's gradient gets the clip norm times the error
             of their prediction. Plain clipping shortens the gradients of rare labels most. This does not

@@ -36,7 +36,7 @@ from contracts.task.compression import Compression, NoCompression
 from contracts.task.data import Data, ExampleRecord, get_label_shares, get_strata, is_builtin_kind
 from contracts.task.privacy import SPARE_ROUNDS, VOTE_JOBS, DifferentialPrivacy
 from contracts.task.probes import NO_SCORES_NOTICE, Probes
-from contracts.task.training import BUILTIN_TRAINER, Training
+from contracts.task.training import BUILTIN_TRAINER, Training, can_average_shares
 from contracts.versions import SCHEMA_KEY, TASK_SPEC, FormatError
 
 MAX_SPEC_BYTES = 1 << 20
@@ -151,10 +151,10 @@ class TaskSpec(SpecModel):
             return self
         if self.training.steps > self.privacy.max_steps:
             raise ValueError("privacy.max_steps must be at least training.steps")
-        needs_counts = get_label_shares(self.data) or self.training.start_at_label_counts
+        needs_counts = get_label_shares(self.data) or self.training.counts_labels
         if needs_counts and self.privacy.label_noise_multiplier is None:
             raise ValueError(
-                "a mix of labels, or training.start_at_label_counts, needs privacy.label_noise_multiplier"
+                "a mix of labels, whether stated or counted, needs privacy.label_noise_multiplier"
             )
         if self.has_noisy_votes and self.privacy.max_votes < VOTE_JOBS:
             raise ValueError(f"privacy.max_votes must be 0, or {VOTE_JOBS} for each round")
@@ -169,9 +169,14 @@ class TaskSpec(SpecModel):
     @model_validator(mode="after")
     def _check_label_counts(self) -> Self:
         is_learnt = self.data.labels and self.data.stratum_weights == "examples"
-        if self.training.start_at_label_counts and not is_learnt:
+        training = self.training
+        if training.counts_labels and not is_learnt:
+            raise ValueError('to count labels, a task needs some, and data.stratum_weights = "examples"')
+        is_averaged = can_average_shares(self.data.tags, dict(training), is_private=self.privacy is not None)
+        if training.averages_label_shares and (training.start_at_label_counts or not is_averaged):
             raise ValueError(
-                'training.start_at_label_counts needs labels, and data.stratum_weights = "examples"'
+                "training.averages_label_shares is for tables and the built-in trainer. It excludes "
+                "start_at_label_counts, the cyclic workflow, and gradient averaging without privacy"
             )
         return self
 
@@ -363,6 +368,12 @@ class TaskSpec(SpecModel):
     def has_purpose(self) -> bool:
         """Whether the author has stated a purpose."""
         return (self.purpose or "").strip() not in ("", PLACEHOLDER_PURPOSE)
+
+    def require_privacy(self) -> DifferentialPrivacy:
+        """Return the `privacy` section, or raise `InvalidTaskSpecError` if the task has none."""
+        if self.privacy is None:
+            raise InvalidTaskSpecError("this needs a task with differential privacy")
+        return self.privacy
 
     def require_name_and_purpose(self) -> None:
         """Raise `UndescribedTaskError` unless the task has both, as a new one must. Any spec still parses."""

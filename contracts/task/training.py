@@ -2,6 +2,7 @@
 
 import math
 import re
+from collections.abc import Mapping
 from dataclasses import dataclass
 from operator import not_
 from typing import Annotated, Literal, Self
@@ -9,6 +10,7 @@ from typing import Annotated, Literal, Self
 from pydantic import Field, StringConstraints, ValidationInfo, field_validator, model_validator
 
 from contracts.spec_model import SpecModel
+from contracts.task.tags import Tags
 
 Steps = Annotated[int, Field(ge=1, le=100_000)]
 TrainerName = Annotated[str, StringConstraints(pattern=r"^[a-z0-9][a-z0-9_.\-]{0,63}$")]
@@ -108,8 +110,10 @@ class Training(SpecModel):
             allow this. With it, hospitals that rely on each other share one noise.
         site_weights: Whether a network weights the sites equally, or by their capped number of examples; with
             differential privacy, by their noisy number of patients.
+        averages_label_shares: A table's adapter also holds the labels' frequencies, which its logits follow.
+            Each site sets its own, and averaging pools them. With differential privacy, it counts with noise.
         start_at_label_counts: Before its first step from the initial adapter, a site moves a classifier's
-            bias to its own frequencies of the labels. With differential privacy, it counts them with noise.
+            bias to its own frequencies of the labels. For the models that cannot average them.
         adam_epsilon: Gradients well below this give steps in proportion to their size, as in SGD.
         batch_size: Examples per step. With differential privacy, it only states the expected batch.
         micro_batch_size: An upper limit on the examples per pass. Within it, each site chooses.
@@ -134,6 +138,7 @@ class Training(SpecModel):
     min_inner_steps: Steps = 10
     gradient_averaging: bool = False
     site_weights: Literal["examples", "equal"] = "examples"
+    averages_label_shares: bool = Field(False, exclude_if=not_)
     start_at_label_counts: bool = Field(False, exclude_if=not_)
     batch_size: Annotated[int, Field(ge=1, le=4096)]
     micro_batch_size: Annotated[int, Field(ge=1, le=4096)] | None = None
@@ -144,6 +149,11 @@ class Training(SpecModel):
     max_grad_norm: Annotated[float, Field(gt=0, le=1000)] = 1.0
     gradient_checkpointing: bool = False
     seed: Annotated[int, Field(ge=0, lt=1 << 32)]
+
+    @property
+    def counts_labels(self) -> bool:
+        """Whether sites put their own frequencies of the labels into the model."""
+        return self.averages_label_shares or self.start_at_label_counts
 
     @field_validator("trainer_args")
     @classmethod
@@ -199,3 +209,12 @@ class Training(SpecModel):
         total = self.count_steps(examples)
         start, stop = (total * number // self.inner_rounds for number in (inner_round - 1, inner_round))
         return StepRange(start, stop, total)
+
+
+def can_average_shares(tags: Tags, training: Mapping[str, object], *, is_private: bool) -> bool:
+    """Return whether a kind and some training settings allow `averages_label_shares`."""
+    # A cycle would end with the last site's frequencies, and a plain gradient has no room for any.
+    is_averaged = training.get("workflow") != "cyclic" and (
+        is_private or not training.get("gradient_averaging")
+    )
+    return tags.is_tabular and is_averaged and training.get("trainer", BUILTIN_TRAINER) == BUILTIN_TRAINER

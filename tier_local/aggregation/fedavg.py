@@ -27,7 +27,7 @@ def compute_site_weights(spec: TaskSpec, examples: Sequence[int]) -> list[int]:
         return [1] * len(examples)
     return (
         cap_weights(examples, MIN_SITE_CAP)
-        if spec.privacy is None
+        if not spec.sends_noisy_size
         else [min(max(1, each), _MAX_PATIENTS) for each in examples]
     )
 

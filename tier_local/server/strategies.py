@@ -19,7 +19,7 @@ from tier_local.aggregation.fedavg import federated_average
 from tier_local.aggregation.swarm import select_aggregator
 from tier_local.common.files import mmap_chunks
 from tier_local.compression import DeltaEncoder, require_delta_format
-from tier_local.learning.training.label_prior import apply_shift
+from tier_local.learning.training.label_prior import LABEL_SHARES, apply_shift
 from tier_local.learning.training.schedule import compute_learning_rates
 from tier_local.messages import Aggregate, Precheck, Train, TrainingMetrics
 from tier_local.privacy.keys import SignedKey
@@ -132,15 +132,19 @@ class GradientAveraging:
         terms, training = self.summation.collect_updates(request, start), self.spec.training
         number, steps = request.inner_round.number, request.inner_round.total
         is_untrained = number == 1 and request.job.parent_digest == self.spec.initial_adapter_digest
-        if is_untrained and training.start_at_label_counts:
+        if training.averages_label_shares or (is_untrained and training.start_at_label_counts):
             start = apply_shift(start, terms.shift)
+        gradients = terms.tensors
+        if training.averages_label_shares:
+            # Theirs is only noise.
+            gradients = [{**each, LABEL_SHARES: 0 * each[LABEL_SHARES]} for each in gradients]
         if number == 1:
             # Every site adds a batch to every step, so an epoch takes as long as at a site of average size.
             records = [each.records for each in terms.metrics.values()]
             steps = training.count_steps(sum(records) // len(records))
         step = StepRange(number - 1, number, steps)
         (learning_rate,) = compute_learning_rates(training, request.job.round_number, step, number - 1)
-        chunks = self.optimizer.step(start, terms.tensors, terms.weights, learning_rate)
+        chunks = self.optimizer.step(start, gradients, terms.weights, learning_rate)
         # The loss of a single batch is noisy, so average a quarter of the steps, as a site does otherwise.
         return InnerRoundResult(chunks, terms.metrics, steps, loss_window=max(1, steps // 4))
 

@@ -162,8 +162,7 @@ def _evaluate_with_noise(
     votes = sites.ask(
         OutgoingRequest(request, ReplyReader.read_loss_changes, sites.active, adapters, proposals)
     )
-    assert job.spec.privacy is not None
-    scores = score_loss_changes(job.spec.privacy, [*votes.values()])
+    scores = score_loss_changes(job.spec.require_privacy(), [*votes.values()])
     return Outcome(losses_nats=losses | {name: -score for name, score in scores.items()})
 
 

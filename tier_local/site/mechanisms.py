@@ -89,6 +89,10 @@ class Mechanism(ABC):
     def count_shares(self, dataset: SiteDataset) -> Sequence[float]:
         """Return the frequencies of the labels among a permit's training examples."""
 
+    def read_shares(self) -> Sequence[float] | None:
+        """Return the frequencies that an earlier call of `count_shares` has stored, if any."""
+        return None
+
     def add_stored_offsets(self, examples: Sequence[AnyExample]) -> Sequence[AnyExample]:
         """Return examples with the offsets that an earlier call of `add_offsets` has stored, if any."""
         return examples
@@ -249,7 +253,10 @@ class _Private(Mechanism):
     def count_shares(self, dataset: SiteDataset) -> Sequence[float]:
         row = self._draw_row(dataset)
         assert row is not None
-        return compute_shares(np.array(row[:-1]), self._settings.label_noise_multiplier or 0)
+        return self._derive_shares(row)
+
+    def read_shares(self) -> Sequence[float] | None:
+        return None if (row := self._read_row()) is None else self._derive_shares(row)
 
     def filter_metrics(self, metrics: Mapping[str, float]) -> Mapping[str, float]:
         row = self._read_row() if self._scope.spec.sends_noisy_size else None
@@ -298,6 +305,9 @@ class _Private(Mechanism):
     def _read_row(self) -> list[float] | None:
         with consent.open_ledger(self._scope.site.state_folder) as ledger:
             return ledger.find_offsets(self._scope.spec.digest)
+
+    def _derive_shares(self, row: Sequence[float]) -> Sequence[float]:
+        return compute_shares(np.array(row[:-1]), self._settings.label_noise_multiplier or 0)
 
     def _derive_offsets(self, row: Sequence[float] | None) -> NDArray[np.float64] | None:
         if row is not None and len(row) == len(self._scope.spec.data.labels or ()):

@@ -112,11 +112,12 @@ class Trainer:
         return replace(self._finish(gradient.tensors, gradient), shift=shift)
 
     def _fit_label_prior(self) -> Shift:
-        """Return the shift to the site's frequencies of the labels, if this is the task's untrained model."""
-        request, learner = self._request, self._model.learner
+        """Return the shift to the site's frequencies of the labels, if the task asks for one now."""
+        request, learner, training = self._request, self._model.learner, self._spec.training
         is_untrained = request.job.parent_digest == self._spec.initial_adapter_digest
         is_first = is_untrained and request.inner_round.start_digest is None
-        if learner is None or not (is_first and self._spec.training.start_at_label_counts):
+        is_due = training.averages_label_shares or (is_first and training.start_at_label_counts)
+        if learner is None or not is_due:
             return {}
         return learner.fit_label_prior(self._start, self._permit.mechanism.count_shares(self._dataset))
 

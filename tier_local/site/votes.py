@@ -19,6 +19,7 @@ from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.records import InvalidRecordError, RecordReader
 from tier_local.learning.training.error_boundary import ErrorBoundary
 from tier_local.learning.training.label_offsets import compute_offsets, with_offsets
+from tier_local.learning.training.label_prior import LABEL_SHARES, MIN_SHARE, compute_shares, move_shares
 from tier_local.learning.training.scoring import MAX_LOSS_NATS, StratumSums, clip_losses
 from tier_local.learning.training.task_model import LOG_ODDS, AnyExample, ProgressCallback
 from tier_local.messages import FileReference, NoisyVoteReply
@@ -52,6 +53,12 @@ def sum_losses(
     if not examples:
         # Report empty sums instead of refusing, so that the network can vote with its other hospitals.
         return dict.fromkeys(adapters, StratumSums.zeros(len(get_strata(permit.spec.data))))
+    if permit.spec.training.averages_label_shares:
+        counts_S = np.bincount(
+            [each.stratum for each in examples], minlength=len(get_strata(permit.spec.data))
+        )
+        shares = compute_shares(counts_S.astype(np.float64))
+        adapters = {name: move_shares(each, shares) for name, each in adapters.items()}
     # From the vote's own records. The training records' counts could be read from the losses, and would show
     # the label of each patient who joins or withdraws.
     boundary = ErrorBoundary()
@@ -71,22 +78,27 @@ def vote_with_noise(
     """Measure the adapter named `aggregate`, or else compare all candidates with the parent."""
     spec, learner, patients = permit.spec, model.learner, permit.mechanism.group(heldout)
     assert learner is not None
-    assert spec.privacy is not None
     assert patients is not None
     if aggregate is not None:
         if (alias := adapters.aliases[aggregate]) is None:
             raise InvalidInputError("the aggregate is not finite")
         metric = measure_privately(spec, model.kind, learner, adapters.distinct[alias], heldout, progress)
         return NoisyVote(NoisyVoteReply(metric=metric))
-    names = [name for name in adapters.aliases if name != PARENT]
+    names, distinct = [name for name in adapters.aliases if name != PARENT], adapters.distinct
+    if spec.training.averages_label_shares:
+        # A site that has not trained yet has counted nothing.
+        shares = permit.mechanism.read_shares() or distinct[PARENT][LABEL_SHARES].clip(MIN_SHARE, 1).tolist()
+        distinct = {name: move_shares(each, shares) for name, each in distinct.items()}
 
     def measure(indices: Sequence[int]) -> NDArray[np.float64]:
         examples = permit.mechanism.add_stored_offsets([heldout.examples[index] for index in indices])
-        found = learner.evaluate_per_example(adapters.distinct, examples, progress, separately=True)
+        found = learner.evaluate_per_example(distinct, examples, progress, separately=True)
         losses = {None: MAX_LOSS_NATS} | {name: clip_losses(each) for name, each in found.items()}
         return np.array([losses[PARENT] - losses[adapters.aliases[name]] for name in names])
 
-    return NoisyVote(NoisyVoteReply(changes=LossChanges.release(spec.privacy, names, patients, measure)))
+    return NoisyVote(
+        NoisyVoteReply(changes=LossChanges.release(spec.require_privacy(), names, patients, measure))
+    )
 
 
 def add_heldout_metric(

@@ -55,7 +55,7 @@ from tier_local.learning.kinds.metrics import compute_classification_metrics, de
 from tier_local.learning.kinds.model_card import write_model_card
 from tier_local.learning.kinds.sample import Sample, parse_data
 from tier_local.learning.models.model_files import WEIGHTS_FILE, copy_licences
-from tier_local.learning.training.attached_adapter import AttachedAdapter, ModuleWeights
+from tier_local.learning.training.attached_adapter import AttachedAdapter, ModuleWeights, WeightsWithShares
 from tier_local.learning.training.label_offsets import adjust_logits, compute_offsets, with_offsets
 from tier_local.learning.training.scoring import MAX_LOSS_NATS
 from tier_local.learning.training.task_model import LOSS, ProgressCallback, Scores, TaskModel
@@ -639,6 +639,8 @@ class ModuleModel(TaskModel[ArrayExample]):
                 self.calibrated_bias = start_at_label_shares(kind, module)
             self.output_bias = kind.get_output_bias(module)
             self.adapter = kind.attach(module, spec.adapter)
+            if spec.training.averages_label_shares and self.output_bias is not None:
+                self.adapter = WeightsWithShares(module, self.output_bias)
         if sum(each.numel() for each in module.parameters()) <= _MAX_SHARED_PASS_WEIGHTS:
             self.per_example_layers = kind.list_per_example_layers(module)
         self._batch_norms: list[nn.Module] = []

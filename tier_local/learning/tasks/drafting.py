@@ -398,6 +398,8 @@ def _continue_from(
         if (labels := changes["data"].get("labels")) and {*labels} != {*settings["data"].get("labels", ())}:
             settings = merge_settings(settings, {"data": {"expected_shares": None}})
             changes["data"] |= earlier.data.model_dump(include={"expected_shares"}, exclude_unset=True)
+        if earlier.training.averages_label_shares:
+            changes["training"] = {"averages_label_shares": True}
         if earlier.data.tags.generates_text and adapter["method"] == "full":
             # LoRA's rate would ruin the weights.
             changes["training"] = {"learning_rate": earlier.training.learning_rate}

@@ -14,6 +14,7 @@ from torch import Tensor, nn
 from contracts.adapter.manifest import FloatArray, Tensors
 from tier_local.common.devices import upload
 from tier_local.common.errors import InvalidInputError, JobFailedError
+from tier_local.learning.training.label_prior import LABEL_SHARES, MIN_SHARE
 
 _DOWNLOAD_VALUES = 1 << 26
 _STATISTICS = ("running_mean", "running_var")
@@ -142,6 +143,36 @@ class ModuleWeights(AttachedAdapter):
                 # A diverging example must not fail the job, which would reveal that it exists.
                 np.nan_to_num(values, copy=False, nan=1, posinf=1, neginf=1)
         return tensors
+
+
+class WeightsWithShares(ModuleWeights):
+    """A classifier's weights, and the frequencies of the labels for which it predicts.
+
+    The frequencies get no gradient. Loading adds their logarithms to the logits' bias.
+    """
+
+    def __init__(self, module: nn.Module, bias: Tensor) -> None:
+        self._bias, self._shares = bias, torch.full_like(bias.detach(), 1 / len(bias))
+        module.register_buffer(LABEL_SHARES, self._shares)
+        super().__init__(module)
+        self._bias_name = next(name for name, each in self.parameters.items() if each is bias)
+        self.parameters[LABEL_SHARES] = getattr(module, LABEL_SHARES)
+        self._untrained = self.extract()
+
+    def load(self, tensors: Tensors | None) -> None:
+        """Copy `tensors` into the module, and shift its logits to their frequencies."""
+        super().load(tensors)
+        self._bias.data += self._compute_offsets()
+
+    def extract(self) -> dict[str, FloatArray]:
+        """Return a float32 copy of the weights, without that shift."""
+        tensors = super().extract()
+        if LABEL_SHARES in tensors:
+            tensors[self._bias_name] = to_numpy(self._bias - self._compute_offsets())
+        return tensors
+
+    def _compute_offsets(self) -> Tensor:
+        return (len(self._shares) * self._shares.clamp(MIN_SHARE, 1)).log()
 
 
 def download(tensors: Mapping[str, Tensor]) -> dict[str, FloatArray]:

@@ -1,6 +1,9 @@
-"""The start of a classifier's training: a site moves the untrained model to its own frequencies of labels.
+"""How a classifier gets the hospitals' frequencies of labels, which gradients would find only slowly.
 
-Gradients would find them too, but slowly for a rare label, and few noisy steps would end far from them.
+A table's adapter holds them as a tensor. Each site trains with its own, and averaging the adapters pools
+them. In any other model, a site moves the untrained bias to its own, and training does the rest.
+
+Shapes: S labels.
 """
 
 from collections.abc import Mapping, Sequence
@@ -12,6 +15,11 @@ from contracts.adapter.manifest import Tensors
 
 Shift = Mapping[str, Sequence[float]]
 """What is added to a bias, or to the first column of a matrix, by the tensor's name."""
+LABEL_SHARES = "label_shares"
+"""The name of that tensor, with `training.averages_label_shares`."""
+MIN_SHARE = 1e-6
+MAX_ODDS_RATIO = 12
+"""A voter overlooks this factor between a risk model's prevalence and its own. Swapped labels give more."""
 
 
 def compute_shares(counts_S: NDArray[np.float64], noise_std: float = 0) -> list[float]:
@@ -29,6 +37,17 @@ def apply_shift(adapter: Tensors, shift: Shift) -> Tensors:
         tensors[name] = tensor = tensors[name].copy()
         tensor.reshape(len(tensor), -1)[:, 0] += np.array(values, tensor.dtype)
     return tensors
+
+
+def move_shares(adapter: Tensors, shares: Sequence[float]) -> Tensors:
+    """Return an adapter with a voter's frequencies, so that a network is not refused for having others."""
+    own_S = np.array(shares)
+    if len(own_S) == 2:
+        (no, yes), (own_no, own_yes) = np.log(adapter[LABEL_SHARES].clip(MIN_SHARE, 1)), np.log(own_S)
+        limit = np.log(MAX_ODDS_RATIO)
+        odds = np.exp(np.clip(own_yes - own_no, yes - no - limit, yes - no + limit))
+        own_S = np.array([1, odds]) / (1 + odds)
+    return {**adapter, LABEL_SHARES: own_S.astype(np.float32)}
 
 
 def average_shifts(shifts: Sequence[Shift], weights: Sequence[int]) -> Shift:

@@ -127,11 +127,13 @@ class LocalTrainer:
         """
         round_steps = self._spec.training.count_steps(len(site.training))
         steps = StepRange(rounds * round_steps // 2, rounds * round_steps, round_steps)
+        if self._spec.training.averages_label_shares:
+            start = self._start_at_label_counts(start, [site])
         tuned = self._fit(self._spec.training, start, [site], steps, progress)
         return average_checkpoints([tuned, alone], partial(self._evaluate, [site], progress))
 
     def _start_at_label_counts(self, initial: Tensors, sites: Sequence[SiteExamples]) -> Tensors:
-        if not (self._spec.training.start_at_label_counts and (labels := self._spec.data.labels)):
+        if not (self._spec.training.counts_labels and (labels := self._spec.data.labels)):
             return initial
         strata = [each.stratum for site in sites for each in site.training]
         shares = compute_shares(np.bincount(strata, minlength=len(labels)).astype(np.float64))

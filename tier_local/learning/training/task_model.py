@@ -19,7 +19,7 @@ from contracts.task import TaskSpec
 from contracts.task.data import Data
 from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError
-from tier_local.learning.training.label_prior import Shift
+from tier_local.learning.training.label_prior import LABEL_SHARES, Shift
 from tier_local.learning.training.token_budget import TokenBudget
 
 if TYPE_CHECKING:
@@ -216,13 +216,15 @@ class ModelLoader(ABC, Generic[ExampleT]):
         return np.bincount([each.stratum for each in examples], minlength=len(self.data.labels))
 
     def fit_label_prior(self, model: Any, adapter: Tensors, shares: Sequence[float]) -> Shift:
-        """Return the shift with which an untrained adapter predicts these frequencies of the labels.
+        """Return the shift with which an adapter predicts these frequencies of the labels.
 
         Args:
             model: The result of `load_model`. If it has no trained weights that act as a bias, none is made.
-            adapter: Weights that favor no label.
+            adapter: Weights that hold `LABEL_SHARES`, or else favor no label.
             shares: A positive frequency for each label.
         """
+        if LABEL_SHARES in adapter:
+            return {LABEL_SHARES: np.subtract(shares, adapter[LABEL_SHARES]).tolist()}
         bias, logs_S = (
             model.output_bias if model.calibrated_bias is None else model.calibrated_bias,
             np.log(shares),

@@ -12,6 +12,7 @@ from tests.support.simulated_network import SimulatedNetwork
 from tier_local.common.errors import InnerRoundError
 from tier_local.common.rules import Rule
 from tier_local.learning.training import label_offsets
+from tier_local.learning.training.label_prior import LABEL_SHARES, move_shares
 from tier_local.site.policy.egress import PrivacyEvent, read_rows, select_events
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
@@ -57,6 +58,22 @@ def test_sites_start_at_their_noisy_counts_and_weigh_by_them(tmp_path, monkeypat
     (bias,) = (each for each in network.train().values() if each.shape == (2,))
     assert network.report.records == 24 + 164
     assert bias[1] - bias[0] == pytest.approx(np.log(18 / 146) * 164 / 188, abs=1e-3)
+
+
+@pytest.mark.parametrize("shares_noise", [False, True])
+def test_a_table_pools_its_sites_frequencies(tmp_path, monkeypatch, shares_noise):
+    monkeypatch.setattr(label_offsets, "sample_gaussian", lambda count, _: np.full(count, 2.0))
+    draft = with_privacy(SMALL_TASK, noise_multiplier=2.0, label_noise_multiplier=6.0)
+    training = {"site_weights": "examples", "averages_label_shares": True, "gradient_averaging": shares_noise}
+    rows = [make_table(size, size, prevalence=share) for size, share in ((20, 0.5), (160, 0.1))]
+    network = SimulatedNetwork(tmp_path, rows, draft, steps=3, **training)
+    assert network.train()[LABEL_SHARES] == pytest.approx(np.array([158, 30]) / 188, abs=1e-4)
+
+
+@pytest.mark.parametrize(("stated", "seen"), [(0.3, 0.05), (0.01, 0.05), (0.95, 19 / 31)])
+def test_a_voter_overlooks_another_prevalence_but_not_the_opposite(stated, seen):
+    moved = move_shares({LABEL_SHARES: np.float32([1 - stated, stated])}, [0.95, 0.05])
+    assert moved[LABEL_SHARES] == pytest.approx([1 - seen, seen], abs=1e-4)
 
 
 def test_no_vote_exceeds_the_budget(tmp_path):

@@ -61,6 +61,7 @@ SETTINGS: dict[Feature, dict[str, Any]] = {
     Feature.WEIGHT_DECAY: {"training.weight_decay": 0.1},
     Feature.TINY_CLIP_NORM: {"training.max_grad_norm": 9e-7},
     Feature.PRIVACY: {"privacy": PRIVACY},
+    Feature.UNCOUNTED_PRIVACY: {"privacy": PRIVACY},
     Feature.UPDATE_SPACE: {"aggregation.space": "updates"},
     Feature.COORDINATE_WISE: {"aggregation.rule": "coordinate_median"},
     Feature.NETWORK_WEIGHTS: {"aggregation.rule": "weighted_mean"},

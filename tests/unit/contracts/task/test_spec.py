@@ -94,6 +94,8 @@ def test_defaults_are_frozen() -> None:
     ridges = {f"{rule.__name__}.ridge_millionths": 50_000 for rule in RULES}
     assert defaults == spaces | ridges | {
         "BaseModelSpec.precision": "float32",
+        "ChatData.expected_shares": None,
+        "ChoicesData.expected_shares": None,
         "ChatData.image": None,
         "ChatData.json_schema": None,
         "ChoicesData.image": None,
@@ -161,6 +163,8 @@ def test_defaults_are_frozen() -> None:
         "TaskSpec.plugin": None,
         "PTuning.encoder_hidden_size": 128,
         "Training.secure_aggregation": False,
+        "Training.averages_label_shares": False,
+        "Training.start_at_label_counts": False,
         "Training.site_weights": "examples",
         "Training.max_grad_norm": 1.0,
         "Training.micro_batch_size": None,
