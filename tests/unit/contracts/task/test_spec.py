@@ -95,6 +95,8 @@ def test_defaults_are_frozen() -> None:
     assert defaults == spaces | ridges | {
         "BaseModelSpec.precision": "float32",
         "ChatData.expected_shares": None,
+        "ChatData.expected_tokens": None,
+        "ChoicesData.expected_tokens": None,
         "ChoicesData.expected_shares": None,
         "ChatData.image": None,
         "ChatData.json_schema": None,

@@ -390,8 +390,8 @@ def _review_json(stats: _DatasetStats, data: LanguageData) -> Iterator[str]:
     """Yield warnings about JSON completions that may not be learnt as the user expects."""
     if stats.fenced:
         yield (
-            f"{stats.fenced // stats.copies} completion(s) are in a Markdown code block, so they do not count as JSON; "
-            "remove the backticks"
+            f"{stats.fenced // stats.copies} completion(s) are in a Markdown code block, so they do not "
+            "count as JSON; remove the backticks"
         )
     if (schema := get_json_schema(data)) is None:
         if stats.structured_share > 1 - MIN_COVERAGE:
@@ -402,8 +402,8 @@ def _review_json(stats: _DatasetStats, data: LanguageData) -> Iterator[str]:
             )
     elif stats.nulls and Extraction(schema).allows_null:
         yield (
-            f"{len(stats.nulls) // stats.copies} completion(s) are learnt as null; if they are only missing, remove "
-            '"null" from the type in data.json_schema'
+            f"{len(stats.nulls) // stats.copies} completion(s) are learnt as null; if they are only "
+            'missing, remove "null" from the type in data.json_schema'
         )
     if count := count_null_keys(stats.structured):
         yield (

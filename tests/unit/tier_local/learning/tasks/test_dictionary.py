@@ -129,7 +129,7 @@ def test_an_outcome_that_is_blank_for_no_needs_a_mapping(
         task.check(own)
     assert task.check(own, mapping={name: {"values": {"": no}}}).lines == task.check(rows).lines
     assert len(task.check(own, mapping={"max_left_out": 1, name: {"confirmed": True}}).lines) < len(rows)
-    assert task.check(rows[:100] + own[100:]).lines
+    assert task.check(rows[:100] + own[100:], mapping={"max_left_out": 1}).lines
 
 
 def test_the_users_choices_replace_the_guesses(tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ CREATE TABLE alembic_version (
 	version_num VARCHAR(32) NOT NULL, 
 	CONSTRAINT alembic_version_pkc PRIMARY KEY (version_num)
 );
-INSERT INTO "alembic_version" VALUES('0117');
+INSERT INTO "alembic_version" VALUES('0118');
 CREATE TABLE alerts (
 	subject TEXT NOT NULL, 
 	message TEXT NOT NULL, 
@@ -32,9 +32,9 @@ CREATE TABLE api_tokens (
 	issuers JSON NOT NULL, 
 	UNIQUE (secret_hash)
 );
-INSERT INTO "api_tokens" VALUES(1799474127,'the hub',NULL,1,'2b010cd542dbb1412dc2de9e11a9fd178612251032adfc69d2a8c888b97e81da','first admin','admin',NULL,NULL,1807250127,'[]');
-INSERT INTO "api_tokens" VALUES(1799474127,'the hub',NULL,2,'52a2b8c13f51400f4dc11a7d2f94b1f0e77c5a427957fda6fa79a074f291ec77','first auditor','auditor',NULL,NULL,1807250127,'[]');
-INSERT INTO "api_tokens" VALUES(1799474127,'the hub',NULL,3,'3f7185ee474cb78d5773022e9a935c1500e5c7a1caaeabc468d68c290cfed9bd','coordinator','coordinator',NULL,NULL,1807250127,'[]');
+INSERT INTO "api_tokens" VALUES(1799480609,'the hub',NULL,1,'1fd4a8015faccba2ae850f6c9c6fb8ee9f4a7c65499034e61a34df5fd292b295','first admin','admin',NULL,NULL,1807256609,'[]');
+INSERT INTO "api_tokens" VALUES(1799480609,'the hub',NULL,2,'79f3209419b070e8b962d8614eb00d5b8c5a53a88237bfa5c28661d47f88a878','first auditor','auditor',NULL,NULL,1807256609,'[]');
+INSERT INTO "api_tokens" VALUES(1799480610,'the hub',NULL,3,'4877be596d0bd93626335775a3a69aa2baa67372aebb51f0cb301d89ca7838a3','coordinator','coordinator',NULL,NULL,1807256610,'[]');
 CREATE TABLE audit_check (
 	begun_unix_s BIGINT NOT NULL, 
 	checked_rows BIGINT NOT NULL, 
@@ -72,11 +72,11 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1799474127,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'16a3262849f5427089fc9f205301a4ca',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0x9585b9bbc82a22c930abe928caead211b38fd524b24987487bc413d065cbeb12');
-INSERT INTO "audit_log" VALUES(2,1799474127,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'b81b3ee8d5714e60b52aa2917049cc70',NULL,'0x9585b9bbc82a22c930abe928caead211b38fd524b24987487bc413d065cbeb12','0xa8e2b16310b40179c6f81aafe8c3ad326a7c8db4212382727ea9dcf0fedeb7d6');
-INSERT INTO "audit_log" VALUES(3,1799474127,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'23ce332e6fdd427e81257ea0cc0d84d5',NULL,'0xa8e2b16310b40179c6f81aafe8c3ad326a7c8db4212382727ea9dcf0fedeb7d6','0xc71ef558954cf509db1f950c51d4b9f0b04130ccc9efc022d9ee45446e0f5a2a');
-INSERT INTO "audit_log" VALUES(4,1799474127,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'25406049f63d41339d2d0a489b192e31',NULL,'0xc71ef558954cf509db1f950c51d4b9f0b04130ccc9efc022d9ee45446e0f5a2a','0x53b144fa8dfaecb06fb047c77b29fd36f040ce3b07a36c56ea5c7748de56c8cd');
-INSERT INTO "audit_log" VALUES(5,1799474128,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'7e784fb72e164404bd06b270f3409eae',NULL,'0x53b144fa8dfaecb06fb047c77b29fd36f040ce3b07a36c56ea5c7748de56c8cd','0x064ccda494fc560c5d7c90bd8c6e75d45b07d3c51ead34dac107cc5241aa3196');
+INSERT INTO "audit_log" VALUES(1,1799480609,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'2b3f67f01e914e148a7166dfd00f765e',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0xae78bb4f16d4fae5309a3a48acc47c32164fcc42d7e07c119398c40ff9318c7f');
+INSERT INTO "audit_log" VALUES(2,1799480609,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'0ca45a3b225d4d06950be2bb83965d46',NULL,'0xae78bb4f16d4fae5309a3a48acc47c32164fcc42d7e07c119398c40ff9318c7f','0x7486e9d914f8bbff56dc57a9e3ee8a7d9d3c7f065cbfff5dd279f8e3df99ff15');
+INSERT INTO "audit_log" VALUES(3,1799480610,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'d374bee14f554bcd80d66b431e3d2b7d',NULL,'0x7486e9d914f8bbff56dc57a9e3ee8a7d9d3c7f065cbfff5dd279f8e3df99ff15','0xa154dbf5677ec359bf2dd12ffb87b991df05c3249bc21912c8bc8f8f703a3177');
+INSERT INTO "audit_log" VALUES(4,1799480610,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'98e69de66e994bc4b3baaea1d88e6bc2',NULL,'0xa154dbf5677ec359bf2dd12ffb87b991df05c3249bc21912c8bc8f8f703a3177','0xb5b1be4dbf9d07d358f1223252122e22975f091f56aaeac3e225e95a6ed6cc89');
+INSERT INTO "audit_log" VALUES(5,1799480611,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'65f14fa8f6bc43898b8dc9c5111d752e',NULL,'0xb5b1be4dbf9d07d358f1223252122e22975f091f56aaeac3e225e95a6ed6cc89','0xd73456fe0863fd511e2a0d06884cd447c96d06a99bfae246569e0f16a3ad888f');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -90,14 +90,14 @@ CREATE TABLE chain_blocks (
 	hash VARCHAR(66) NOT NULL, 
 	PRIMARY KEY (number)
 );
-INSERT INTO "chain_blocks" VALUES(1,'0x587d7efc018d20cf36d8f34c863ab451a0c60a1300ff89fe0474a35c29416dbc');
-INSERT INTO "chain_blocks" VALUES(2,'0xa44525974a75af2a86aaa5befdde774bec7aa34f2646dd2591e3ed8f54bc5a35');
-INSERT INTO "chain_blocks" VALUES(3,'0x473e75a0f5722327fdb6e8961d15f6150f87d4ef1142b3a140ffc30ebff02319');
-INSERT INTO "chain_blocks" VALUES(4,'0x676845e8139140ab5d0ded71ed8112ce2f4527456af6599879a05f4f56cf30cd');
-INSERT INTO "chain_blocks" VALUES(5,'0x84240afc545e73dba843330bf35c881014d1bdb6e70c677933d9901378bfdc6a');
-INSERT INTO "chain_blocks" VALUES(6,'0x067c5785a1132aa191f4abd281501739f2d86fec991ea457f18062bf23c745fe');
-INSERT INTO "chain_blocks" VALUES(7,'0x919863b1d1f0ce81704d7b5bd4395f925574884eafda75f432863e00e886f7a3');
-INSERT INTO "chain_blocks" VALUES(8,'0x8e58397b203207900a547f50cdfbc8158791e6becde2d2dd9630ebad046c51c8');
+INSERT INTO "chain_blocks" VALUES(1,'0x029893c1f46928c7513e25bc376ee26b5e679285376c6ddedbd0f46c2b8d4f7a');
+INSERT INTO "chain_blocks" VALUES(2,'0x62bef05266340af5f69e0f9099339623757ddf0d04056970e50ab41981863b3d');
+INSERT INTO "chain_blocks" VALUES(3,'0xc898aad12295cfcac81176f9566390ea8fa120dbd2a8c1597e38a0fcadbb30eb');
+INSERT INTO "chain_blocks" VALUES(4,'0x4f35409a75e8d40b98c4d80985df09f8293bcf4af65cdecd88baceece00776bb');
+INSERT INTO "chain_blocks" VALUES(5,'0xada32baf0abf7548e3715c82e4dbb9b129700c092cc96a5b51f46df33f520d29');
+INSERT INTO "chain_blocks" VALUES(6,'0x1b34398f7af1088ba293b9517aa4b19d7b30c24a6d1878f2911df43c023fbfb0');
+INSERT INTO "chain_blocks" VALUES(7,'0x1ccfe3100ec5f8cb929ad89f8ad8c7722c8a0395ad7fc61952d33cbf68fd8a90');
+INSERT INTO "chain_blocks" VALUES(8,'0x00f8ff68c4daede145076467dfb61c7429d6516c7fdcff3609fc6793d14e3262');
 CREATE TABLE chain_cursor (
 	id BIGINT NOT NULL, 
 	number BIGINT NOT NULL, 
@@ -107,7 +107,7 @@ CREATE TABLE chain_cursor (
 	final_number BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-INSERT INTO "chain_cursor" VALUES(1,8,'0x8e58397b203207900a547f50cdfbc8158791e6becde2d2dd9630ebad046c51c8','0x919863b1d1f0ce81704d7b5bd4395f925574884eafda75f432863e00e886f7a3',1799474127,8);
+INSERT INTO "chain_cursor" VALUES(1,8,'0x00f8ff68c4daede145076467dfb61c7429d6516c7fdcff3609fc6793d14e3262','0x1ccfe3100ec5f8cb929ad89f8ad8c7722c8a0395ad7fc61952d33cbf68fd8a90',1799480611,8);
 CREATE TABLE chain_documents (
 	kind VARCHAR(20) NOT NULL, 
 	"key" VARCHAR(100) NOT NULL, 
@@ -117,7 +117,7 @@ CREATE TABLE chain_documents (
 	PRIMARY KEY (kind, "key", block)
 );
 INSERT INTO "chain_documents" VALUES('council','',1,2,'{"changed_block":1,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":null,"pay_weights_percent":{}}');
-INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":"0xdEf63cEeFFf90aDCe83a72d6EC733434d02A1FbE","pay_weights_percent":{}}');
+INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":"0x5432bBd5184c8E061Ee034a29027dc71AD9F9Ce5","pay_weights_percent":{}}');
 CREATE TABLE chain_labels (
 	label VARCHAR(20) NOT NULL, 
 	value VARCHAR(100) NOT NULL, 
@@ -191,8 +191,8 @@ CREATE TABLE event_stream (
 	node VARCHAR(42), 
 	facts JSON NOT NULL
 );
-INSERT INTO "event_stream" VALUES(1,1799474128,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
-INSERT INTO "event_stream" VALUES(2,1799474128,'council.helper_named',NULL,NULL,NULL,'{"helper": "0xdEf63cEeFFf90aDCe83a72d6EC733434d02A1FbE"}');
+INSERT INTO "event_stream" VALUES(1,1799480611,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
+INSERT INTO "event_stream" VALUES(2,1799480611,'council.helper_named',NULL,NULL,NULL,'{"helper": "0x5432bBd5184c8E061Ee034a29027dc71AD9F9Ce5"}');
 CREATE TABLE flower_runs (
 	id INTEGER NOT NULL, 
 	task BIGINT NOT NULL, 
@@ -286,6 +286,13 @@ CREATE TABLE policies (
 	canonical TEXT NOT NULL, 
 	reported_unix_s BIGINT NOT NULL, 
 	PRIMARY KEY (node, version)
+);
+CREATE TABLE quality_alerts (
+	task BIGINT NOT NULL, 
+	round BIGINT NOT NULL, 
+	alert JSON NOT NULL, 
+	is_dismissed BOOLEAN NOT NULL, 
+	PRIMARY KEY (task, round)
 );
 CREATE TABLE round_aggregates (
 	"key" VARCHAR(100) NOT NULL, 
@@ -440,23 +447,23 @@ CREATE TABLE worker_lease (
 	expires_unix_s BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-CREATE INDEX ix_audit_log_task ON audit_log (task);
 CREATE INDEX ix_audit_log_principal ON audit_log (principal);
 CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
 CREATE INDEX ix_audit_log_node ON audit_log (node);
-CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
+CREATE INDEX ix_audit_log_task ON audit_log (task);
 CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
+CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
 CREATE INDEX ix_grants_token ON grants (token);
 CREATE INDEX ix_chain_documents_block ON chain_documents (block);
-CREATE UNIQUE INDEX ix_chain_documents_current ON chain_documents (kind, "key") WHERE replaced_block IS NULL;
 CREATE INDEX ix_chain_documents_replaced ON chain_documents (replaced_block) WHERE replaced_block IS NOT NULL;
+CREATE UNIQUE INDEX ix_chain_documents_current ON chain_documents (kind, "key") WHERE replaced_block IS NULL;
 CREATE INDEX ix_chain_labels_block ON chain_labels (block);
 CREATE INDEX ix_chain_labels_key ON chain_labels (label, "key");
 CREATE INDEX ix_outbox_round ON outbox (task, round);
-CREATE INDEX ix_outbox_status ON outbox (status);
-CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
-CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
 CREATE INDEX ix_outbox_block_number ON outbox (block_number);
+CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
+CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
+CREATE INDEX ix_outbox_status ON outbox (status);
 CREATE INDEX ix_transactions_slot ON transactions (sender, nonce);
 CREATE INDEX ix_event_stream_round ON event_stream (task, round);
 CREATE INDEX ix_enrolments_node ON enrolments (node);
