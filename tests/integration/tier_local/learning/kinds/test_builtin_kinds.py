@@ -74,7 +74,7 @@ def test_an_encoder_reads_notes_whole_up_to_its_context(kind: str, tmp_path: Pat
         )
         return task.spec.data.options["max_tokens"]
 
-    assert (draft(0), draft(600)) == (510, 768)
+    assert draft(0) == draft(600) == 1022
     with pytest.raises(InvalidInputError, match="too_long=cut"):
         draft(1100)
 

@@ -282,7 +282,7 @@ def test_a_model_that_finds_nothing_has_the_trivial_f1(
     adapter, dataset = kind.create_initial_adapter(task.spec), kind.encode(task.check(rows).records)
     spec = task.spec.model_copy(update={"manifest": Manifest.from_tensors(adapter)})
     learner = Learner(kind, spec, ComputeOptions(torch.device("cpu"), 1))
-    monkeypatch.setattr(kind, "_complete", lambda _, __, prompts, ___: ['{"drugs":[]}'] * len(prompts))
+    monkeypatch.setattr(kind, "_complete", lambda _, __, prompts, *___: ['{"drugs":[]}'] * len(prompts))
     monkeypatch.setattr(validation, "_add_noise", lambda value, _: value)
     private = SimpleNamespace(data=spec.data, privacy=SimpleNamespace(unit="record", vote_noise_multiplier=1))
     sums = validation.measure_privately(private, kind, learner, adapter, dataset, ignore)
