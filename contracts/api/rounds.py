@@ -171,7 +171,9 @@ class VoterMetric(MetricValue):
         )
 
     def __str__(self) -> str:
-        text = f"{self.name} {self.value:.3f} [{self.low:.3f}, {self.high:.3f}]"
+        # The noise leaves a score's whole range possible.
+        is_hidden = self.has_noise and self.name not in ERROR_METRICS and self.high - self.low > 0.9
+        text = f"{self.name} {'?' if is_hidden else f'{self.value:.3f}'} [{self.low:.3f}, {self.high:.3f}]"
         text += " with noise" if self.has_noise else ""
         return text if self.trivial is None else f"{text} (trivial {self.trivial:.3f})"
 

@@ -7,9 +7,10 @@ from pathlib import Path
 from contracts.adapter.adapter_file import FileTensors
 from contracts.adapter.manifest import Buffer, NamedTensor, Tensors
 from contracts.adapter.slices import join_slices
-from contracts.aggregation import Contribution, aggregate_slices
+from contracts.aggregation import Contribution
 from contracts.digests import sha256_digest
 from contracts.task import TaskSpec
+from contracts.task.label_shares import aggregate_proposals
 
 
 @dataclass(frozen=True)
@@ -80,4 +81,4 @@ def next_parent_slices(
 
     To save memory, a large tensor may come as several ``(name, values)`` pairs: its consecutive flat slices.
     """
-    yield from aggregate_slices(spec.aggregation, contributions, parent=parent.adapter)
+    yield from aggregate_proposals(spec, parent.adapter, contributions)

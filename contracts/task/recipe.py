@@ -13,13 +13,13 @@ from contracts.adapter.manifest import Buffer, Tensors
 from contracts.aggregation.contribution import (
     MAX_WEIGHT,
     Contribution,
-    aggregate_slices,
     interpolate_slices,
     select_distinct,
 )
 from contracts.aggregation.spec import MAX_CONTRIBUTIONS
 from contracts.digests import Digest, sha256_digest
 from contracts.task import TaskSpec
+from contracts.task.label_shares import aggregate_proposals
 
 
 class Recipe(BaseModel):
@@ -75,7 +75,7 @@ class Recipe(BaseModel):
             Contribution(hex(position), digest, proposals[digest], weight)
             for position, (digest, weight) in enumerate(zip(self.proposals, self.weights, strict=True))
         ]
-        return spec.manifest.encode_slices(aggregate_slices(spec.aggregation, contributions, parent=parent))
+        return spec.manifest.encode_slices(aggregate_proposals(spec, parent, contributions))
 
 
 def list_proposals(recipes: Iterable[Recipe]) -> list[str]:

@@ -27,6 +27,7 @@ from contracts.errors import InvalidAdapterError
 from contracts.protocol.messages import BROKEN_SCORE, SCORE_LIMIT_MICRONATS, UNAVAILABLE_SCORE
 from contracts.protocol.views import ProposalView
 from contracts.task import TaskSpec
+from contracts.task.label_shares import without_shares
 from contracts.task.parent import Parent, next_parent_slices
 from contracts.task.recipe import Recipe
 from tier_global.rounds.files import RoundFileMissingError, RoundFiles
@@ -255,10 +256,11 @@ def score_aggregate(
 def _drop_long_updates(
     spec: TaskSpec, parent: Parent, proposals: Mapping[int, Contribution]
 ) -> dict[int, Contribution]:
+    adapters = {at: without_shares(spec, parent.adapter, each.tensors) for at, each in proposals.items()}
     # Rounding can make the square of a tiny update negative.
     lengths = {
-        at: math.sqrt(max(0, compute_gram_matrix(spec.aggregation, [each.tensors], parent.adapter)[0, 0]))
-        for at, each in proposals.items()
+        at: math.sqrt(max(0, compute_gram_matrix(spec.aggregation, [each], parent.adapter)[0, 0]))
+        for at, each in adapters.items()
     }
     # Of two middle lengths the higher, so that idle networks cannot shut out the others unless they are most.
     limit = MAX_LENGTH_RATIO * median_high(lengths.values() or [0])

@@ -184,7 +184,7 @@ def draft(
     task.save(out)
     tolerated, fault_tolerance = task.spec.assess_fault_tolerance(task.terms)
     cache = [] if model_cache == DEFAULT_CACHE else ["--model-cache", str(model_cache)]
-    arguments = shlex.join([str(out), *map(str, data), *cache])
+    arguments = shlex.join([str(out), *(["DATA"] if invented else map(str, data)), *cache])
     text = f"wrote {out}; review it, then run: collegium simulate {arguments}"
     return CommandResult(
         {

@@ -14,12 +14,13 @@ from contracts.digests import digest_chunks
 from contracts.job import PARENT, Job
 from contracts.task import TaskSpec
 from contracts.task.communication import compresses_inner_rounds
+from contracts.task.label_shares import LABEL_SHARES
 from contracts.task.training import StepRange
 from tier_local.aggregation.fedavg import federated_average
 from tier_local.aggregation.swarm import select_aggregator
 from tier_local.common.files import mmap_chunks
 from tier_local.compression import DeltaEncoder, require_delta_format
-from tier_local.learning.training.label_prior import LABEL_SHARES, apply_shift
+from tier_local.learning.training.label_prior import apply_shift
 from tier_local.learning.training.schedule import compute_learning_rates
 from tier_local.messages import Aggregate, Precheck, Train, TrainingMetrics
 from tier_local.privacy.keys import SignedKey

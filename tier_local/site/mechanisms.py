@@ -169,8 +169,10 @@ class _Plain(Mechanism):
         return dataset.examples
 
     def count_shares(self, dataset: SiteDataset) -> Sequence[float]:
-        strata = [each.stratum for each in dataset.examples]
-        return compute_shares(np.bincount(strata, minlength=len(self._strata)).astype(np.float64))
+        counts_S = np.bincount([each.stratum for each in dataset.examples], minlength=len(self._strata))
+        # They leave with the update. The middle of a rounded count's range keeps a rare label unbiased.
+        step = self._scope.require_policy().min_group_records
+        return compute_shares(np.array([round_down_count(each, step) + (step - 1) / 2 for each in counts_S]))
 
     def filter_metrics(self, metrics: Mapping[str, float]) -> Mapping[str, float]:
         return metrics

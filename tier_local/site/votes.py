@@ -12,6 +12,7 @@ from contracts.api.rounds import VoterMetric
 from contracts.digests import sha256_digest
 from contracts.job import PARENT
 from contracts.task.data import get_strata, predicts_risk
+from contracts.task.label_shares import LABEL_SHARES, MIN_SHARE
 from contracts.task.probes import Probes
 from contracts.validation.risks import RiskTable
 from contracts.validation.voter_metric import build_voter_metric
@@ -19,7 +20,7 @@ from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.records import InvalidRecordError, RecordReader
 from tier_local.learning.training.error_boundary import ErrorBoundary
 from tier_local.learning.training.label_offsets import compute_offsets, with_offsets
-from tier_local.learning.training.label_prior import LABEL_SHARES, MIN_SHARE, compute_shares, move_shares
+from tier_local.learning.training.label_prior import compute_shares, move_shares
 from tier_local.learning.training.scoring import MAX_LOSS_NATS, StratumSums, clip_losses
 from tier_local.learning.training.task_model import LOG_ODDS, AnyExample, ProgressCallback
 from tier_local.messages import FileReference, NoisyVoteReply

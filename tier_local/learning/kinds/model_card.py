@@ -107,7 +107,7 @@ def _render_summary(spec: TaskSpec, options: ExportOptions, facts: Mapping[str, 
     elif spec.data.labels and spec.data.stratum_weights == "equal":
         rows["probabilities"] = "assume equally frequent labels; recalibrate them before use as risks"
     elif spec.data.labels:
-        rows["probabilities"] = "assume the frequencies of the labels at the hospitals that trained the model"
+        rows["probabilities"] = "assume the labels' frequencies at the training hospitals, by their weights"
     if spec.base_model.source.kind != "none":
         rows["base model"] = f"`{spec.base_model.source}`, digest `{spec.base_model.digest}`"
     if options.base is not None:

@@ -334,6 +334,10 @@ def draft(
         warn(
             f"invented rows show no hospital's size, so hospital_size is {INVENTED_HOSPITAL_SIZE}; correct it"
         )
+        if task.spec.data.labels:
+            warn(
+                "the validation's plan assumes their frequencies of labels; correct data.expected_shares too"
+            )
     _report(task, warn)
     return task
 

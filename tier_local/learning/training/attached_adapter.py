@@ -12,9 +12,9 @@ import torch
 from torch import Tensor, nn
 
 from contracts.adapter.manifest import FloatArray, Tensors
+from contracts.task.label_shares import LABEL_SHARES, MIN_SHARE
 from tier_local.common.devices import upload
 from tier_local.common.errors import InvalidInputError, JobFailedError
-from tier_local.learning.training.label_prior import LABEL_SHARES, MIN_SHARE
 
 _DOWNLOAD_VALUES = 1 << 26
 _STATISTICS = ("running_mean", "running_var")

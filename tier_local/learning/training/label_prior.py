@@ -12,12 +12,10 @@ import numpy as np
 from numpy.typing import NDArray
 
 from contracts.adapter.manifest import Tensors
+from contracts.task.label_shares import LABEL_SHARES, MIN_SHARE
 
 Shift = Mapping[str, Sequence[float]]
 """What is added to a bias, or to the first column of a matrix, by the tensor's name."""
-LABEL_SHARES = "label_shares"
-"""The name of that tensor, with `training.averages_label_shares`."""
-MIN_SHARE = 1e-6
 MAX_ODDS_RATIO = 12
 """A voter overlooks this factor between a risk model's prevalence and its own. Swapped labels give more."""
 

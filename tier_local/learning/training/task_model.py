@@ -17,9 +17,10 @@ from numpy.typing import NDArray
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.data import Data
+from contracts.task.label_shares import LABEL_SHARES
 from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError
-from tier_local.learning.training.label_prior import LABEL_SHARES, Shift
+from tier_local.learning.training.label_prior import Shift
 from tier_local.learning.training.token_budget import TokenBudget
 
 if TYPE_CHECKING:

@@ -107,6 +107,8 @@ def describe_task(spec: TaskSpec, grant: Grant | None = None) -> dict[str, Facts
             "`collegium hospital leakage` attacks a trial model here, also before you approve. It can show "
             "that the model leaks, but never that it does not"
         )
+    if training.counts_labels:
+        egress["Training"] += f". They include your labels' {'noisy' if privacy else 'rounded'} frequencies"
     if training.secure_aggregation:
         masked = "updates and votes" if spec.has_exact_votes else "updates"
         egress["Masking"] = f"your network's server sees {masked} only as sums over hospitals"

@@ -4,6 +4,7 @@ import numpy as np
 import pytest
 
 import collegium
+from contracts.task.label_shares import LABEL_SHARES
 from tests.integration.tier_local.privacy.test_precision import TABLE, make_study
 from tests.support.kind_data import make_table
 from tests.support.local_policies import with_privacy
@@ -12,7 +13,7 @@ from tests.support.simulated_network import SimulatedNetwork
 from tier_local.common.errors import InnerRoundError
 from tier_local.common.rules import Rule
 from tier_local.learning.training import label_offsets
-from tier_local.learning.training.label_prior import LABEL_SHARES, move_shares
+from tier_local.learning.training.label_prior import move_shares
 from tier_local.site.policy.egress import PrivacyEvent, read_rows, select_events
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")

@@ -1,0 +1,50 @@
+"""The labels' frequencies in a table's adapter, with `training.averages_label_shares`.
+
+They differ between honest networks, so no rule judges them: a median would drop the one network with many
+events, and a limit on an update's length would refuse it. They are pooled by their weighted mean.
+
+Shapes: S labels.
+"""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+import numpy as np
+
+from contracts.adapter.manifest import FloatArray, NamedTensor, Tensors
+from contracts.aggregation.contribution import Contribution, aggregate_slices, select_distinct
+from contracts.task import TaskSpec
+
+LABEL_SHARES = "label_shares"
+"""The tensor's name."""
+MIN_SHARE = 2.0**-20
+
+
+def without_shares(spec: TaskSpec, parent: Tensors, adapter: Tensors) -> Tensors:
+    """Return an adapter with its parent's frequencies, so that they are no part of its update."""
+    if not (spec.training.averages_label_shares and LABEL_SHARES in parent):
+        return adapter
+    return {**adapter, LABEL_SHARES: parent[LABEL_SHARES]}
+
+
+def aggregate_proposals(
+    spec: TaskSpec, parent: Tensors, contributions: Sequence[Contribution]
+) -> Iterator[NamedTensor]:
+    """Return `aggregate_slices` with the task's rule, but with any frequencies pooled."""
+    if not (spec.training.averages_label_shares and LABEL_SHARES in parent):
+        return aggregate_slices(spec.aggregation, contributions, parent=parent)
+    updates = [replace(each, tensors=without_shares(spec, parent, each.tensors)) for each in contributions]
+    slices = aggregate_slices(spec.aggregation, updates, parent=parent)
+    pooled_S = _pool(select_distinct(contributions))
+    return ((name, pooled_S if name == LABEL_SHARES else values) for name, values in slices)
+
+
+def _pool(contributions: Sequence[Contribution]) -> FloatArray:
+    """Normalize each one's frequencies first, so that none can take more than its weight from a label."""
+    total_S = 0.0
+    weights = [max(1, each.weight) for each in contributions]
+    for each, weight in zip(contributions, weights, strict=True):
+        shares_S = each.tensors[LABEL_SHARES].astype(np.float64).clip(MIN_SHARE, 1)
+        # Unlike `sum`, this adds in a fixed order.
+        total_S = total_S + weight * shares_S / shares_S.cumsum()[-1]
+    return np.asarray(total_S / sum(weights), np.float32)
