@@ -271,7 +271,12 @@ class TaskSpec(SpecModel):
         The `max_votes` of an earlier format paid for another kind of vote, which no site runs.
         """
         is_paid = self.privacy is not None and self.privacy.max_votes > 0
-        return is_paid and self.probes is None and self.schema_version not in _EARLIER_FORMATS
+        return is_paid and self.probes is None and not self.has_earlier_format
+
+    @property
+    def has_earlier_format(self) -> bool:
+        """Whether the spec is from before release 0.4.0."""
+        return self.schema_version in _EARLIER_FORMATS
 
     @property
     def has_exact_votes(self) -> bool:
@@ -293,7 +298,7 @@ class TaskSpec(SpecModel):
             return None
         if len(self.data.labels) > 2:
             return "accuracy"
-        return None if self.schema_version in _EARLIER_FORMATS else "auroc"
+        return None if self.has_earlier_format else "auroc"
 
     @property
     def has_scores(self) -> bool:

@@ -18,7 +18,7 @@ from tests.bench._rows import Row
 from tests.bench._size import TINY
 from tests.bench._tasks import PROFILE, make_scratch_folder
 from tier_local.learning.evaluation.results import FEDERATED
-from tier_local.learning.run import RUN_FILE
+from tier_local.learning.run_file import RUN_FILE
 
 _MEMORY_INTERVAL_S = 10.0 if TINY else 2.0
 _LAUNCH_INTERVAL_S = 0.2 if TINY else 0.02

@@ -14,7 +14,7 @@ from deploy.consortium.traffic import estimate_traffic
 from tests.bench._engines import run_demo, run_flower, run_process
 from tests.bench._rows import Row
 from tests.bench._tasks import PROFILE, build_demo_task, make_scratch_folder
-from tier_local.learning.run import RUN_FILE
+from tier_local.learning.run_file import RUN_FILE
 
 
 def run() -> Iterator[Row]:

@@ -24,7 +24,8 @@ from tier_local.learning.evaluation.calibration import fit_calibration
 from tier_local.learning.evaluation.evaluator import Evaluator
 from tier_local.learning.evaluation.results import ALONE, BASE, LOSS, PERSONALIZED, SHARED, Evaluation
 from tier_local.learning.kinds.base import AnyKind
-from tier_local.learning.run import Owner, Run
+from tier_local.learning.run import Run
+from tier_local.learning.run_file import Owner
 from tier_local.learning.training.initial_adapter import LORA_A
 from tier_local.learning.training.label_offsets import compute_offsets
 from tier_local.learning.training.local import LocalTrainer, SiteExamples

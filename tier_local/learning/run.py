@@ -21,11 +21,11 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self
 from urllib.parse import quote
 
 import numpy as np
-from pydantic import BaseModel, ConfigDict, FiniteFloat, RootModel, ValidationError
+from pydantic import RootModel
 from pydantic_core import to_json
 
 from collegium.common.cli.output import print_status, progress_bars
@@ -33,13 +33,13 @@ from collegium.common.system.files import atomic_write
 from contracts.adapter.manifest import Buffer, Tensors
 from contracts.api.alerts import QualityAlert
 from contracts.digests import file_digest
-from contracts.sanitize import describe_validation_error, sanitize_text
+from contracts.sanitize import sanitize_text
 from contracts.task import TaskSpec
 from contracts.validation.results import VALIDATION_FILE, Validation
 from contracts.validation.risks import MIN_EVENTS
 from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError
-from tier_local.common.files import DEFAULT_CACHE, make_output_folder, read_input, read_spec
+from tier_local.common.files import DEFAULT_CACHE, make_output_folder, read_spec
 from tier_local.common.report import ADAPTER_FILE, SPEC_FILE
 from tier_local.learning.data.cells import parse_text
 from tier_local.learning.data.dictionary_check import DictionaryCheck, refuse_contradictions
@@ -64,6 +64,7 @@ from tier_local.learning.models.model_cache import find as find_base_model
 from tier_local.learning.models.model_files import require_same_model
 from tier_local.learning.plugins.store import find_kind_plugin
 from tier_local.learning.round_summary import RoundSummary
+from tier_local.learning.run_file import RUN_FILE, Owner, RunFile, read_json
 from tier_local.learning.tasks.check import load_records, refuse_test_part
 from tier_local.learning.training.saved_adapter import SavedAdapter, load_adapter_tensors
 from tier_local.learning.training.task_model import TaskModel
@@ -71,36 +72,10 @@ from tier_local.learning.training.task_model import TaskModel
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
-RUN_FILE, RECALIBRATION_FILE, HOSPITALS_FOLDER = "run.json", "recalibration.json", "hospitals"
+RECALIBRATION_FILE, HOSPITALS_FOLDER = "recalibration.json", "hospitals"
 _LEARNING_CURVE_FILE = "learning-curve.json"
 _MAX_LEGEND_ENTRIES = 10
 _FLAT_SLOPE = 0.1
-_ModelT = TypeVar("_ModelT", bound=BaseModel)
-
-
-class Owner(BaseModel):
-    """The hospital whose own models a run holds, the offsets that it adds to their logits, and its choice."""
-
-    model_config = ConfigDict(frozen=True, extra="forbid")
-
-    name: str
-    label_offsets: list[FiniteFloat] | None
-    default_adapter: str = SHARED
-
-    @property
-    def calibration(self) -> Calibration | None:
-        """The offsets, if there are any."""
-        return None if self.label_offsets is None else Calibration(offsets=tuple(self.label_offsets))
-
-
-class _RunFile(BaseModel):
-    model_config = ConfigDict(extra="forbid", ser_json_inf_nan="strings")
-
-    columns: dict[str, str] = {}
-    relaxed_rules: tuple[str, ...] = ()
-    adapters: list[str] = []
-    rounds: list[RoundSummary] = []
-    owner: Owner | None = None
 
 
 class Run:
@@ -124,7 +99,7 @@ class Run:
         ```
     """
 
-    def __init__(self, folder: Path, spec: TaskSpec, model_cache: Path, contents: _RunFile) -> None:
+    def __init__(self, folder: Path, spec: TaskSpec, model_cache: Path, contents: RunFile) -> None:
         self.folder, self.spec, self.model_cache, self._contents = folder, spec, model_cache, contents
 
     @classmethod
@@ -135,10 +110,7 @@ class Run:
             raise InvalidInputError(
                 f"{folder} has no {missing[0]}; name the folder of a simulation, or of a download from a hub"
             )
-        contents = _RunFile(adapters=[FEDERATED])
-        if (file := folder / RUN_FILE).exists():
-            contents = _read_json(_RunFile, file, "the run")
-        return cls(folder, read_spec(folder / SPEC_FILE), Path(model_cache), contents)
+        return cls(folder, read_spec(folder / SPEC_FILE), Path(model_cache), RunFile.read(folder))
 
     @classmethod
     def create(
@@ -169,7 +141,7 @@ class Run:
             folder,
             spec,
             model_cache,
-            _RunFile(columns=dict(columns or {}), relaxed_rules=tuple(relaxed_rules), owner=owner),
+            RunFile(columns=dict(columns or {}), relaxed_rules=tuple(relaxed_rules), owner=owner),
         )
         run._save()
         return run
@@ -211,7 +183,7 @@ class Run:
         """The federated model's metrics on all hospitals' test patients; None if it was not validated."""
         if not (file := self.folder / VALIDATION_FILE).exists():
             return None
-        if self._is_validated_by(validation := _read_json(Validation, file, "the validation")):
+        if self._is_validated_by(validation := read_json(Validation, file, "the validation")):
             return validation
         print_status(f"warning: {file} is of another model, so it is ignored")
         return None
@@ -220,13 +192,13 @@ class Run:
     def learning_curve(self) -> Evaluation | None:
         """Each round's model and any baselines on the test records, after `simulate(learning_curve=True)`."""
         file = self.folder / _LEARNING_CURVE_FILE
-        return _read_json(Evaluation, file, "the learning curve") if file.exists() else None
+        return read_json(Evaluation, file, "the learning curve") if file.exists() else None
 
     def read_comparison(self) -> Evaluation:
         """Return the comparison of a hospital's own models on its test patients, relative to `alone`."""
         if self._contents.owner is None:
             raise InvalidInputError(f"{self.folder} is not a hospital's own run; see `Run.hospitals`")
-        return _read_json(Evaluation, self.folder / COMPARISON_FILE, "the comparison")
+        return read_json(Evaluation, self.folder / COMPARISON_FILE, "the comparison")
 
     def add_validation(self, validation: Validation) -> None:
         """Store the consortium's validation of the federated model."""
@@ -609,7 +581,7 @@ class Run:
     def _read_recalibrations(self) -> dict[str, Calibration]:
         if not (file := self.folder / RECALIBRATION_FILE).exists():
             return {}
-        return _read_json(RootModel[dict[str, Calibration]], file, "the recalibration").root
+        return read_json(RootModel[dict[str, Calibration]], file, "the recalibration").root
 
     def _is_validated_by(self, validation: Validation) -> bool:
         file = self.folder / ADAPTER_FILE
@@ -671,10 +643,3 @@ class Chat:
         (completion,) = self._kind.generate(self._model, self._adapter, [messages], on_text=on_text)
         self._messages = [*messages, Message(role="assistant", content=completion)]
         return completion
-
-
-def _read_json(model: type[_ModelT], file: Path, what: str) -> _ModelT:
-    try:
-        return model.model_validate_json(read_input(file, what))
-    except ValidationError as error:
-        raise InvalidInputError(f"{file}: {describe_validation_error(error)}") from None

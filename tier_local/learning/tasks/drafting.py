@@ -61,6 +61,7 @@ from tier_local.learning.plugins.authoring import build_wheel
 from tier_local.learning.plugins.scripts import SCRIPT_TRAINER
 from tier_local.learning.plugins.store import Plugin, install_plugin, read_wheel
 from tier_local.learning.tasks.check import survey_data
+from tier_local.learning.tasks.continuation import recall_columns, recall_weights, report_changes
 from tier_local.learning.tasks.draft_options import (
     choose_epsilon,
     name_columns,
@@ -159,7 +160,8 @@ def draft(
         public_texts: Texts (.txt) or records (.jsonl) to fit LoRA's A to. Never use patients' data.
             A frozen A is otherwise fitted to random texts.
         start_from: A PEFT folder or a run to continue from. It supplies the adapter's settings, and by
-            default the `model`. Every network gets its weights, and each hospital has to accept them.
+            default the `model`; a run also its instruction, columns and other data settings. Every network
+            gets its weights, and each hospital has to accept them.
         flockit: FLockit's `conf.yaml`, which supplies the adapter's and the training settings, and by default
             the `model`. `warn` receives each key that the task does not honour.
         plugin: A wheel or a project's folder with the `kind` or the `trainer`. It is installed, and all
@@ -237,7 +239,10 @@ def draft(
     if site_column is not None:
         roles["site"] = site_column
     cache, named = Path(model_cache), name_columns({**(columns or {}), **roles})
-    files, site = separate_sites(open_tables(data), named.pop("site", None), named, warn)
+    files = open_tables(data)
+    if start is not None:
+        named = recall_columns(start, files[0], named) | named
+    files, site = separate_sites(files, named.pop("site", None), named, warn)
     probe_files = None if probes is None else open_tables(probes)
     installed = _install(Path(plugin), cache, warn) if plugin else None
     packaged = None
@@ -305,6 +310,9 @@ def draft(
         settings["hospital_size"] = _choose_hospital_size(settings["hospital_size"], request)
         if start is not None:
             settings = _continue_from(start, settings, warn, freeze_a=freeze_a)
+        if start is not None and start.task is not None:
+            weights = recall_weights(start.task, settings["data"], is_private=bool(epsilon))
+            settings = merge_settings(settings, {"data": weights})
         if positive_label is not None or not (start and start.task):
             settings = _order_labels(settings, positive_label, warn)
         if epsilon is not None:
@@ -326,6 +334,8 @@ def draft(
     if folder is not None and (spec := parsed.to_spec()).data.tags.generates_text:
         require_no_overflow(load_config(folder), spec.base_model.precision)
     _require_start_fits(task, folder)
+    if start is not None and start.task is not None:
+        report_changes(start.task, parsed.to_spec(), warn)
     if probes is not None or public_sample:
         task = add_probes(task, data if probe_files is None else probe_files, warn)
     task = _plan_transfers(task, folder, warn)

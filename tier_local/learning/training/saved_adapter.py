@@ -283,13 +283,18 @@ def _widen(name: str, values: FloatArray, initial: FloatArray, factor: float) ->
     return values
 
 
-def _read_task(file: Path) -> TaskSpec | None:
+def find_task_folder(file: Path) -> Path | None:
+    """Return the run or the export that an adapter's file belongs to, if that has the task's spec."""
     # A run keeps its baselines in a folder of their own.
-    is_baseline = file.parent.name == "adapters" and file.name not in (ADAPTER_FILE, PEFT_WEIGHTS_FILE)
-    spec_file = (file.parent.parent if is_baseline else file.parent) / SPEC_FILE
-    if (is_baseline or file.name in (ADAPTER_FILE, PEFT_WEIGHTS_FILE)) and spec_file.is_file():
-        return TaskSpec.parse(read_input(spec_file, "the adapter's task"))
-    return None
+    is_main = file.name in (ADAPTER_FILE, PEFT_WEIGHTS_FILE)
+    is_baseline = file.parent.name == "adapters" and not is_main
+    folder = file.parent.parent if is_baseline else file.parent
+    return folder if (is_main or is_baseline) and (folder / SPEC_FILE).is_file() else None
+
+
+def _read_task(file: Path) -> TaskSpec | None:
+    folder = find_task_folder(file)
+    return TaskSpec.parse(read_input(folder / SPEC_FILE, "the adapter's task")) if folder else None
 
 
 def _read_peft(

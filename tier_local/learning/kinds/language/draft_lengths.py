@@ -8,7 +8,7 @@ import numpy as np
 from pydantic import PositiveInt
 
 from contracts.spec_model import SpecModel
-from contracts.task.data import TextData
+from contracts.task.data import LanguageData, TextData
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.kinds.base import DraftRequest, Inspection
 from tier_local.learning.kinds.features import fit_max_tokens
@@ -59,16 +59,31 @@ class TokenizedSample:
 
 
 def fit_length(
-    request: DraftRequest, options: LengthOptions, sample: TokenizedSample, context_length: int | None
+    request: DraftRequest,
+    options: LengthOptions,
+    sample: TokenizedSample,
+    context_length: int | None,
+    earlier: LanguageData | None,
 ) -> dict[str, object]:
-    """Choose `max_tokens` and `too_long`, and report longer records. Only the user chooses to cut them."""
+    """Choose `max_tokens` and `too_long`, and report longer records. Only the user chooses to cut them.
+
+    The `earlier` task's choices stay, unless they would leave many of the sample's records out.
+    """
     is_classifier, too_long = bool(sample.encoder.data.labels), options.too_long
     if is_classifier and too_long == "split":
         raise InvalidInputError("a classifier has no windows; set too_long to cut or skip")
     expected = options.max_tokens or request.max_tokens or _suggest_expected_tokens(sample)
+    kept_tokens = None
+    if (
+        earlier is not None
+        and earlier.kind == sample.encoder.data.kind
+        and (earlier.too_long != "skip" or sample.mostly_fits(options.max_tokens or earlier.max_tokens))
+    ):
+        kept_tokens, too_long = earlier.max_tokens, too_long or earlier.too_long
     wanted = (
         options.max_tokens
         or request.max_tokens
+        or kept_tokens
         or max(expected, _choose_room(request, sample, context_length))
     )
     max_tokens = min(wanted, context_length or wanted)

@@ -8,14 +8,23 @@ length.
 import re
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import product
 from pathlib import Path
 from typing import Any
 
 from transformers import PreTrainedTokenizerFast
 
-from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData, get_json_schema
+from contracts.task.data import (
+    ChatData,
+    ChoicesData,
+    LanguageData,
+    TextData,
+    get_json_schema,
+    require_language_data,
+)
 from contracts.task.defaults import DraftSettings, get_setting, merge_settings
 from contracts.task.images import MAX_IMAGE_SIZE, ImageSettings
 from contracts.task.privacy import PrivacyUnit
@@ -52,6 +61,7 @@ from tier_local.learning.kinds.language.draft_lengths import (
     TokenizedSample,
     fit_length,
 )
+from tier_local.learning.kinds.language.earlier_data import continue_data
 from tier_local.learning.kinds.language.encoding import Encoder
 from tier_local.learning.kinds.language.extraction import (
     ANY_JSON,
@@ -323,10 +333,13 @@ def _fit_records(request: DraftRequest, model: Path) -> DraftSettings:
     stats, rejected = _count_records(layouts, request)
     require_enough_patients(len(stats.records), rejected)
     options = dict(request.settings["data"].get("options", {}))
-    image = _propose_images(stats, options, model, request.warn) if "image" in stats.roles else None
+    earlier = require_language_data(request.earlier_task.data) if request.earlier_task else None
+    image = _propose_images(stats, options, model, request.warn, earlier) if "image" in stats.roles else None
     data = _build_data_spec(stats, get_setting(request.settings, "data.system"), image)
     if isinstance(data, ChoicesData) and _should_embed(request, data, layouts):
         data = data.model_copy(update={"template": "raw", "prompt": _EMBEDDING_PROMPT})
+    if earlier is not None:
+        data = continue_data(earlier, data, partial(_accepts_sample, stats, layouts))
     try:
         sample = _sample_records(stats, Encoder.load(tokenizer, data, model), layouts)
     except InvalidInputError as error:
@@ -346,7 +359,9 @@ def _fit_records(request: DraftRequest, model: Path) -> DraftSettings:
     data = sample.encoder.data
     section = {"kind": data.kind, **data.model_dump(exclude_defaults=True)}
     # The user's options become keys of their own.
-    section |= fit_length(request, parse_options(LengthOptions, options), sample, get_context_length(model))
+    section |= fit_length(
+        request, parse_options(LengthOptions, options), sample, get_context_length(model), earlier
+    )
     section["options"] = None
     if isinstance(data, ChoicesData):
         section["prompt"] = data.prompt
@@ -386,6 +401,20 @@ def _should_embed(
     return is_wanted and not data.system and all(each.has_bare_texts for each in layouts.values())
 
 
+def _accepts_sample(
+    stats: _DatasetStats, layouts: Mapping[RowFile, ConversationLayout], data: LanguageData
+) -> bool:
+    """Return whether a `data` section can read nearly all records, whatever their lengths and images."""
+    data, rejected, accepted = data.model_copy(update={"image": None}), Counter[str](), 0
+    reader, schema = RecordReader(data), get_json_schema(data)
+    conversations = _conversations(layouts, rejected, None if schema is None else Extraction(schema))
+    for conversation in conversations:
+        with suppress(InvalidRecordError, InvalidInputError):
+            reader.record(conversation.to_json_line(data))
+            accepted += 1
+    return accepted * stats.copies >= MIN_COVERAGE * stats.records.total()
+
+
 def _review_json(stats: _DatasetStats, data: LanguageData) -> Iterator[str]:
     """Yield warnings about JSON completions that may not be learnt as the user expects."""
     if stats.fenced:
@@ -413,10 +442,16 @@ def _review_json(stats: _DatasetStats, data: LanguageData) -> Iterator[str]:
 
 
 def _propose_images(
-    stats: _DatasetStats, options: dict[str, Any], model: Path, warn: Callable[[str], None]
+    stats: _DatasetStats,
+    options: dict[str, Any],
+    model: Path,
+    warn: Callable[[str], None],
+    earlier: LanguageData | None,
 ) -> ImageSettings:
     """Choose the window and the size. The user's choices are taken out of `options`."""
     given = {key: options.pop(key) for key in ImageSettings.model_fields if key in options}
+    if earlier is not None and earlier.image:
+        return parse_options(ImageSettings, earlier.image.model_dump(mode="json", exclude_unset=True) | given)
     files, sizes = zip(*_decode_images(stats), strict=True)
     # A larger image would only be scaled down again.
     native = getattr(getattr(load_config(model), "vision_config", None), "image_size", _IMAGE_SIZE)

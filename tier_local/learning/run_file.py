@@ -1,0 +1,57 @@
+"""`run.json`: what a run's folder says about itself, beside its spec and its models."""
+
+from pathlib import Path
+from typing import Self, TypeVar
+
+from pydantic import BaseModel, ConfigDict, FiniteFloat, ValidationError
+
+from contracts.sanitize import describe_validation_error
+from tier_local.common.errors import InvalidInputError
+from tier_local.common.files import read_input
+from tier_local.learning.evaluation.calibration import Calibration
+from tier_local.learning.evaluation.results import FEDERATED, SHARED
+from tier_local.learning.round_summary import RoundSummary
+
+RUN_FILE = "run.json"
+_ModelT = TypeVar("_ModelT", bound=BaseModel)
+
+
+class Owner(BaseModel):
+    """The hospital whose own models a run holds, the offsets that it adds to their logits, and its choice."""
+
+    model_config = ConfigDict(frozen=True, extra="forbid")
+
+    name: str
+    label_offsets: list[FiniteFloat] | None
+    default_adapter: str = SHARED
+
+    @property
+    def calibration(self) -> Calibration | None:
+        """The offsets, if there are any."""
+        return None if self.label_offsets is None else Calibration(offsets=tuple(self.label_offsets))
+
+
+class RunFile(BaseModel):
+    """The contents of `run.json`. See `Run.create`."""
+
+    model_config = ConfigDict(extra="forbid", ser_json_inf_nan="strings")
+
+    columns: dict[str, str] = {}
+    relaxed_rules: tuple[str, ...] = ()
+    adapters: list[str] = []
+    rounds: list[RoundSummary] = []
+    owner: Owner | None = None
+
+    @classmethod
+    def read(cls, folder: Path) -> Self:
+        """Read a run's file. A download from a hub has none, and holds only the federated model."""
+        file = folder / RUN_FILE
+        return read_json(cls, file, "the run") if file.exists() else cls(adapters=[FEDERATED])
+
+
+def read_json(model: type[_ModelT], file: Path, what: str) -> _ModelT:
+    """Parse one of a run's JSON files, which `what` names in an `InvalidInputError`."""
+    try:
+        return model.model_validate_json(read_input(file, what))
+    except ValidationError as error:
+        raise InvalidInputError(f"{file}: {describe_validation_error(error)}") from None
