@@ -67,6 +67,8 @@ def with_privacy(draft: dict[str, Any], **privacy: Any) -> dict[str, Any]:
     """Return a draft with differential privacy."""
     if draft.get("aggregation", {}).get("rule") == "weighted_mean":
         draft = draft | {"aggregation": draft["aggregation"] | {"rule": "mean"}}
+    if any(map(draft["training"].get, ("averages_label_shares", "start_at_label_counts"))):
+        privacy = {"label_noise_multiplier": 30.0} | privacy
     return draft | {
         "privacy": PRIVACY | privacy,
         "data": draft["data"] | {"stratum_weights": "examples", "max_vote_examples": None},

@@ -95,10 +95,14 @@ def test_a_hospital_stops_when_the_budget_is_spent(
     assert work_anew(site, task, kind) is Rule.PRIVACY_BUDGET
 
 
-def test_a_retry_is_free_even_in_the_last_round_and_has_no_metrics(site: Site, task: DraftedTask) -> None:
+def test_a_retry_is_free_even_in_the_last_round_and_has_no_exact_metrics(
+    site: Site, task: DraftedTask
+) -> None:
     assert [work_anew(site, task), work_anew(site, task)] == [None, None]
     reply = decode_success(site.request(task, "train"))
-    assert reply == UpdateReply(adapter=reply.adapter)
+    # The task's one noisy count.
+    assert reply == UpdateReply(adapter=reply.adapter, records=reply.records)
+    assert decode_success(site.request(task, "train")).records == reply.records
     sent = [row.entry for row in read_rows(site.home / "state") if isinstance(row.entry, EgressEvent)]
     assert sent[0].payloads != sent[1].payloads == sent[2].payloads
 
@@ -346,7 +350,7 @@ def test_no_reply_shows_that_no_record_fits_the_task(site: Site, task: DraftedTa
     probe = approve_variant(
         site,
         task,
-        data=task.spec.data.model_dump() | {"labels": ["rare", "rarer"], "stratum_weights": "equal"},
+        data=task.spec.data.model_dump() | {"labels": ["rare", "rarer"]},
     )
     assert {work_anew(site, probe, kind) for kind in ("train", "statistics")} == {None}
 

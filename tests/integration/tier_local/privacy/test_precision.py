@@ -40,12 +40,12 @@ def draft(patients: int) -> tuple[collegium.Task, list[str]]:
 @pytest.mark.usefixtures("no_memory_limit")
 def test_a_study_of_2000_patients_reports_an_auroc_and_prints_no_noisy_loss(tmp_path: Path) -> None:
     task, warnings = draft(2000)
-    assert (task.spec.data.test_share, warnings) == (0.3, [])
+    assert (task.spec.data.test_share, warnings) == (0.4, [])
     approximate = approximate_vote_noise(privacy := task.spec.privacy).vote_noise_multiplier
     assert approximate == pytest.approx(privacy.vote_noise_multiplier, rel=0.02)
     run = collegium.simulate(task, make_study(2000), out=tmp_path / "run")
     assert run.validation.has_noise
-    assert run.validation.overall.patients == pytest.approx(600, abs=90)
+    assert run.validation.overall.patients == pytest.approx(800, abs=100)
     assert "auroc" in run.validation.overall.metrics
     assert "loss" not in str(run.rounds[0])
     html = run.report(tmp_path / "report.html").read_text()
@@ -55,7 +55,7 @@ def test_a_study_of_2000_patients_reports_an_auroc_and_prints_no_noisy_loss(tmp_
     # A larger share would suffice, but would test the model on its own training patients.
     lines: list[str] = []
     continued = collegium.draft(make_study(1200), start_from=run.folder, rounds=1, warn=lines.append)
-    assert continued.settings["data"]["test_share"] == 0.3
+    assert continued.settings["data"]["test_share"] == 0.4
     (warning,) = (each for each in lines if "AUROC" in each)
     assert warning.startswith("warning")
     assert "test_share" not in warning

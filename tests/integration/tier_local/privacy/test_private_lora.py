@@ -50,10 +50,10 @@ def predict_rare(run: collegium.Run, rows: Rows, adapter: str = "federated") -> 
     return [each["probability_b"] for each in run.predict(rows, adapter=adapter)]
 
 
-def test_the_initial_adapter_predicts_the_mix_of_labels(start: collegium.Run) -> None:
+def test_the_initial_adapter_favors_no_label(start: collegium.Run) -> None:
     rows = make_rows(50, 1)
     base, fitted = (fmean(predict_rare(start, rows, name)) for name in ("base", "federated"))
-    assert abs(fitted - RARE_SHARE) < abs(base - RARE_SHARE)
+    assert abs(fitted - 0.5) < 0.1 < abs(base - 0.5)
 
 
 @pytest.mark.parametrize("micro_batch_size", [1, 4])
@@ -82,7 +82,7 @@ def test_hospitals_with_default_policies_share_the_noise_and_learn(
     rows, test = make_rows(400, 2), make_rows(100, 3)
     with record_transfers() as sizes_bytes:
         run = collegium.simulate(task, rows, networks=2, hospitals=2, validate=False, out=tmp_path / "run")
-    assert sum(sizes_bytes) / 4 == count_hospital_bytes(run.spec, 2)
+    assert sum(sizes_bytes) / 4 == count_hospital_bytes(run.spec, 2) + run.spec.manifest.file_bytes
     assert not [each for each in run.relaxed_rules if each.startswith("policy")]
     policies = list(map(read_policy, run.folder.rglob("policy.json")))
     assert [len(each.grants[run.spec.digest].relies_on) for each in policies] == [1] * 4
@@ -91,4 +91,4 @@ def test_hospitals_with_default_policies_share_the_noise_and_learn(
     for name in before:
         assert np.allclose(before[name], after[name]) == name.endswith(LORA_A)
     first, last = (abs(fmean(predict_rare(each, test)) - RARE_SHARE) for each in (start, run))
-    assert last < 0.9 * first
+    assert last < 0.25 * first

@@ -247,7 +247,7 @@ class CausalLm(TaskKind[Example]):
             return adapter
         adapter = public_init.start_at_label_shares(model, adapter, examples, shares)
         # A longer label is less likely only until its later tokens are learnt.
-        if draft.training.start_at_label_counts and max(map(len, self.encoder.label_token_ids)) == 1:
+        if draft.training.start_at_label_counts and len({*map(len, self.encoder.label_token_ids)}) == 1:
             return public_init.remove_label_bias(model, adapter, examples)
         return adapter
 

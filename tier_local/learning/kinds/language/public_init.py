@@ -124,7 +124,7 @@ def start_at_label_shares(
 
 
 def remove_label_bias(model: CausalLmModel, adapter: Tensors, examples: Sequence[Example]) -> Tensors:
-    """Return an adapter that favors no label, for a model whose labels are single tokens."""
+    """Return an adapter that favors no label, for a model whose labels have equally many tokens."""
     few = examples[:SHIFT_TEXTS]
     logs_S = model.classify(adapter, few, lambda *_: None).mean(axis=0)
     return apply_shift(adapter, fit_shift(model, adapter, few, np.exp(-logs_S).tolist()))
