@@ -4,7 +4,7 @@ Unlike a spec's own defaults, they may change between releases, because a built 
 """
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from contracts.aggregation.spec import COORDINATE_WISE_RULES
@@ -65,6 +65,18 @@ def get_setting(settings: DraftSettings, path: str, default: Any = None) -> Any:
             return default
         value = value[key]
     return value
+
+
+def list_differing_keys(settings: Sequence[DraftSettings]) -> list[str]:
+    """Return the dotted paths at which any of several settings differ. A missing key counts as None."""
+    found = []
+    for key in dict.fromkeys(key for each in settings for key in each):
+        values = [each.get(key) for each in settings]
+        if all(isinstance(each, Mapping) for each in values):
+            found += [f"{key}.{inner}" for inner in list_differing_keys([each[key] for each in settings])]
+        elif any(each != values[0] for each in values):
+            found.append(key)
+    return found
 
 
 def merge_settings(base: DraftSettings, changes: DraftSettings, prefix: str = "") -> dict[str, Any]:

@@ -5,7 +5,7 @@ network alone takes the steps of all its hospitals in all rounds, and central tr
 Central training is also tuned. Callers pass the federation's own task, and have no settings to choose.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from functools import partial
 from pathlib import Path
 
@@ -41,11 +41,16 @@ class Baselines:
         self._kind = load_kind(spec.data, model_cache.find(spec.base_model, cache), find_plugin(spec, cache))
         self.trainer = LocalTrainer(self._kind, spec, ComputeOptions(threads=consortium.threads))
 
-    def train(self, alone: Iterable[str]) -> Iterator[tuple[str, Buffer]]:
-        """Yield the name and the adapter of each of these networks alone, and then of central training."""
+    def train(self, alone: Iterable[str], done: Collection[str] = ()) -> Iterator[tuple[str, Buffer]]:
+        """Yield the name and the adapter of each of these networks alone, and then of central training.
+
+        Those whose names are `done` are left out.
+        """
         for network in alone:
-            yield f"{network} alone", self.train_alone(network)
-        yield CENTRAL, self.train_central()
+            if (name := f"{network} alone") not in done:
+                yield name, self.train_alone(network)
+        if CENTRAL not in done:
+            yield CENTRAL, self.train_central()
 
     def train_alone(self, network: str) -> Buffer:
         """Train on the records of one network's hospitals."""

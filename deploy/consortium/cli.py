@@ -29,7 +29,9 @@ app = CommandGroup(translate_local_errors)
 def simulate(
     task: TaskArgument,
     data: Annotated[list[Path], typer.Argument(help="Data files, or a tree of NETWORK/HOSPITAL folders.")],
-    out: Annotated[Path | None, typer.Option(help="New folder for the run. Default: run, run-2, …")] = None,
+    out: Annotated[
+        Path | None, typer.Option(help="A new folder, or an unfinished run to resume. Default: run, run-2, …")
+    ] = None,
     rounds: Annotated[int | None, typer.Option(help="Default: as in the task.")] = None,
     seed: Annotated[int | None, typer.Option(help="Default: as in the task.")] = None,
     changes: Annotated[

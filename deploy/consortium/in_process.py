@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import TypeVar
 
@@ -31,7 +32,7 @@ from contracts.task.parent import Parent, read_parent
 from contracts.validation.results import Validation
 from contracts.validation.statistics import NetworkValidation
 from deploy.consortium.consortium import Consortium, RoundResult
-from deploy.consortium.layout import write_json
+from deploy.consortium.layout import NETWORK_FILE, write_json
 from deploy.node.inner_backend import LocalTierBackend
 from tier_global.errors import InnerJobError, InnerJobRefusedError
 from tier_global.node.inner import EvaluationResult, TrainingResult, read_training_result
@@ -56,6 +57,7 @@ class InProcessConsortium:
         progress: Called with a label, and the numbers of finished and of all units of work.
         workers: The result of `plan_workers`. With several, hospitals work in parallel, and each network's
             backend is called in its own thread. Otherwise they take turns in this process.
+        scratch: The folder for the files of a round. Default: the system's temporary folder.
 
     Attributes:
         backends: The inner tier of each network that takes part in rounds, by name.
@@ -67,7 +69,9 @@ class InProcessConsortium:
         inner_backends: Mapping[str, str] | None = None,
         progress: Callable[[str, int, int], None] = lambda *_: None,
         workers: Sequence[Mapping[str, str]] = (),
+        scratch: Path | None = None,
     ) -> None:
+        self._scratch = scratch
         self._consortium, self._progress, self._misbehaving = consortium, progress, inner_backends or {}
         self._spec, self._terms = consortium.task.spec, consortium.task.terms
         self._is_parallel = len(workers) > 1
@@ -80,7 +84,7 @@ class InProcessConsortium:
         self._all_backends: dict[str, LocalTierBackend] = {}
         for name, network in consortium.networks.items():
             write_json(
-                file := consortium.layout.network(name) / "network.json", network.model_dump(mode="json")
+                file := consortium.layout.network(name) / NETWORK_FILE, network.model_dump(mode="json")
             )
             backend = (
                 pkgutil.resolve_name(self._misbehaving[name])
@@ -90,15 +94,18 @@ class InProcessConsortium:
             self._all_backends[name] = backend(file, self._runner)
         self.backends = {name: self._all_backends[name] for name in consortium.training_folders}
 
-    def play(self, *, pause: bool = True) -> Iterator[RoundResult]:
-        """Yield each round's result until the last one, early stopping or, with `pause`, an alert."""
-        return self._consortium.review(self._play_rounds(), pause=pause)
+    def play(self, *, pause: bool = True, earlier: Sequence[RoundResult] = ()) -> Iterator[RoundResult]:
+        """Yield each round's result until the last one, early stopping or, with `pause`, an alert.
 
-    def _play_rounds(self) -> Iterator[RoundResult]:
+        It continues after the `earlier` rounds, which count towards early stopping and alerts.
+        """
+        return islice(self._consortium.review(self._play_rounds(earlier), pause=pause), len(earlier), None)
+
+    def _play_rounds(self, earlier: Sequence[RoundResult]) -> Iterator[RoundResult]:
         parent, stagnant_rounds = self._consortium.read_initial_adapter(), 0
         for number in range(1, self._terms.rounds + 1):
             self._progress("rounds", number - 1, self._terms.rounds)
-            result = self.play_round(number, parent)
+            result = earlier[number - 1] if number <= len(earlier) else self.play_round(number, parent)
             yield result
             parent = result.model
             if result.phase is not Phase.ABORTED:
@@ -112,7 +119,7 @@ class InProcessConsortium:
         Raises:
             InnerRoundError: A hospital refused or failed, or a network has no records to vote on.
         """
-        with tempfile.TemporaryDirectory() as folder:
+        with tempfile.TemporaryDirectory(dir=self._scratch) as folder:
             files = RoundFiles(Path(folder), _NoHub())
             files.write_bytes(bytes(parent.data))
             if self._spec.probes:
@@ -125,7 +132,7 @@ class InProcessConsortium:
         Raises:
             InnerRoundError: A network fails for another reason than a hospital's policy.
         """
-        with tempfile.TemporaryDirectory() as folder:
+        with tempfile.TemporaryDirectory(dir=self._scratch) as folder:
             (file := Path(folder, "model")).write_bytes(model.data)
             results = self._run_each(partial(self._validate, model.digest, file), list(self._all_backends))
         reports = {name: each for name, each in results.items() if each is not None}
@@ -264,7 +271,7 @@ class InProcessConsortium:
             # Deployed hospitals work in parallel, so each gets the whole phase.
             deadline_unix_s=time.time() + phase_s * hospitals,
         )
-        with tempfile.TemporaryDirectory() as out:
+        with tempfile.TemporaryDirectory(dir=self._scratch) as out:
             try:
                 yield job, {digest: state.files.path(digest) for digest in job.input_digests}, Path(out)
             except InnerJobError as error:
@@ -272,10 +279,11 @@ class InProcessConsortium:
 
     def _add_site_log(self, network: str, error: InnerJobError) -> InnerRoundError:
         """Add the cause, which a hospital keeps from its server and writes only to its own log."""
-        message = f"{network}: {error.detail}"
-        logs = self._consortium.layout.network(network).glob(f"*/state/{SITE_LOG_FILE}")
+        message, layout = f"{network}: {error.detail}", self._consortium.layout
+        logs = layout.network(network).glob(f"*/state/{SITE_LOG_FILE}")
         if latest := max(logs, key=lambda each: each.stat().st_mtime_ns, default=None):
-            message += f"\n{latest} ends with: " + latest.read_text().rstrip().rpartition("\n")[2]
+            shown = layout.folder / latest.relative_to(layout.networks.parent)
+            message += f"\n{shown} ends with: " + latest.read_text().rstrip().rpartition("\n")[2]
         return (InvalidInputError if isinstance(error.__cause__, InvalidInputError) else JobFailedError)(
             message
         )

@@ -10,13 +10,20 @@ _FOUNDRY = Path(__file__).parents[2] / "contracts" / "evm" / "node_modules" / "@
 """Has the local chain's executable. `make setup` installs it, so it exists only in a source checkout."""
 MIN_PHASE_S = 10
 """The shortest phase that the local chain's contracts allow."""
+NETWORK_FILE = "network.json"
+"""The settings of a network that runs in the simulation's own process."""
 
 
 class RunLayout:
-    """The paths inside one run's folder."""
+    """The paths inside one run's folder. With a `scratch` folder, the networks and hospitals work there."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, scratch: Path | None = None) -> None:
         self.folder = folder
+        self.networks = (scratch or folder) / "networks"
+        """The folder of the networks' private folders."""
+        self.resume = folder / "resume"
+        """The folder of what an unfinished simulation needs in order to go on."""
+        self.resume_inputs, self.resume_state = self.resume / "inputs.json", self.resume / "state.zip"
         self.marker = folder / ".collegium-run"
         """The file that marks a folder as created by the demo, so that the next run may delete it."""
         self.logs = folder / "logs"
@@ -72,7 +79,7 @@ class RunLayout:
 
     def network(self, name: str) -> Path:
         """Return a network's private folder, which the hub never reads."""
-        return self.folder / "networks" / name
+        return self.networks / name
 
     def federation(self, name: str) -> Path:
         """Return the folder of a deployed network's NVFlare startup kits."""

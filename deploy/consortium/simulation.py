@@ -1,36 +1,39 @@
 """`collegium.simulate`: from a task and a data set to a trained model and its baselines."""
 
-import shutil
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
-from dataclasses import replace
+from dataclasses import asdict, replace
 from functools import partial
-from itertools import count
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
 
 from collegium.common.cli.output import print_status, progress_bars
+from collegium.task_folder import BuiltTask
 from contracts.api.alerts import QualityAlert
+from contracts.errors import ProtocolError
 from contracts.task import TaskSpec
 from contracts.task.parent import Parent
 from contracts.task.probes import NO_SCORES_NOTICE
-from contracts.task.training import BUILTIN_TRAINER, MIN_MASKING_SITES
-from deploy.consortium.consortium import MIN_NETWORKS, Consortium, RoundResult
+from contracts.task.training import BUILTIN_TRAINER
+from deploy.consortium.consortium import MIN_NETWORKS, Consortium
 from deploy.consortium.in_process import InProcessConsortium, draw_networks
 from deploy.consortium.layout import RunLayout, write_json
-from deploy.consortium.partition import DataFolders, Partitioner, find_hospitals, write_partition
+from deploy.consortium.partition import DataFolders, Partitioner
+from deploy.consortium.placement import add_external, place_records
 from deploy.consortium.poison import POISONING_BACKEND
+from deploy.consortium.run_folder import SimulationInputs, claim_folder, require_new_or_unfinished
+from deploy.consortium.saved_state import SavedState
+from deploy.consortium.scratch import open_scratch_folder
 from tier_local.common.errors import InvalidInputError
-from tier_local.common.files import make_output_folder
+from tier_local.common.files import read_spec
 from tier_local.common.parallel import count_cores
+from tier_local.common.report import SPEC_FILE
 from tier_local.learning.data.mapping import TomlSource
 from tier_local.learning.data.records import TEST_FILE, TRAINING_FILE, read_json_lines
 from tier_local.learning.data.tables import DataSource
 from tier_local.learning.evaluation.results import BASE, FEDERATED, LOSS, ROUND_PREFIX
-from tier_local.learning.round_summary import RoundSummary
 from tier_local.learning.run import HOSPITALS_FOLDER, Run
-from tier_local.learning.tasks.check import CheckResult
+from tier_local.learning.run_file import RUN_FILE, RunFile
 from tier_local.learning.tasks.task import Task
 from tier_local.runners.in_process import build_site_file
 from tier_local.runners.site_pool import plan_workers, preload_workers
@@ -45,7 +48,6 @@ if TYPE_CHECKING:
 
 _MAX_THREADS = 256
 _BYTES_PER_TOKEN = 3
-_EXTERNAL = "external"
 
 
 def simulate(
@@ -78,7 +80,8 @@ def simulate(
 ) -> Run:
     """Train a task in a consortium on this machine, under real hospital policies and the default terms.
 
-    Any rule that the run relaxes is stored with it, and shown with its results.
+    Any rule that the run relaxes is stored with it, and shown with its results. If it is interrupted, the
+    same call resumes it after its last finished round; only `threads` may differ.
 
     Example:
         ```python
@@ -118,15 +121,16 @@ def simulate(
         pause: Stop a private task where a hub would pause it: if the networks refuse each other's work, or
             the model is harmed or stays at the trivial answer. `Run.alert` has the cause. False goes on.
         deployed: Start NVFlare, Flower, the hub and a chain, verify the rounds, and write `report.json`.
-            Needs a source checkout. A `LocalDeployment` keeps running afterwards. Its folder replaces `out`,
-            and keeps the records.
-        out: A new folder for the run. Default: the first of `run`, `run-2`, … that does not exist.
+            Needs a source checkout, and cannot resume. A `LocalDeployment` keeps running afterwards. Its
+            folder replaces `out`, and keeps the records.
+        out: A new folder for the run, or that of the unfinished run. Default: the first of `run`, `run-2`, …
+            that is either.
         threads: CPU threads for each hospital. They change the result by rounding, whereas the number of
             hospitals that work at once does not. Default: 1, and all cores for `baselines` and `personalize`.
 
     Raises:
-        InvalidInputError: The data, the task and the other arguments do not fit together, or the rounds
-            could exceed a daily limit of a hospital's policy.
+        InvalidInputError: The data, the task and the other arguments do not fit together, or not the
+            unfinished run in `out`, or the rounds could exceed a daily limit of a hospital's policy.
         InnerRoundError: A hospital refused or failed.
     """
     task = _apply_overrides(task, rounds, seed, terms)
@@ -141,45 +145,44 @@ def simulate(
         raise InvalidInputError(f"threads must be from 1 to {_MAX_THREADS}, not {threads}")
     if deployed:
         task = _describe_for_hub(task)
-    layout = RunLayout(_create_folder(out)) if isinstance(deployed, bool) else deployed.layout
-    owns_folder, preloading = isinstance(deployed, bool), ExitStack()
-    with ExitStack() as on_error:
-        if owns_folder:
-            on_error.callback(shutil.rmtree, layout.folder)
+    if isinstance(deployed, bool):
+        require_new_or_unfinished(out, can_resume=not deployed)
+    with ExitStack() as stack:
+        scratch, preloading = stack.enter_context(open_scratch_folder()), stack.enter_context(ExitStack())
         if not deployed:
-            on_error.push(preloading).enter_context(preload_workers(threads or 1))
-        folders = _place_records(task, data, partitioner, site_column, network_column, mapping, layout.data)
+            preloading.enter_context(preload_workers(threads or 1))
+        records = scratch / "data" if isinstance(deployed, bool) else deployed.layout.data
+        folders = place_records(task, data, partitioner, site_column, network_column, mapping, records)
         validating: list[Path] = []
         if external is not None:
-            folders, validating = _add_external(
-                task, external, site_column, network_column, mapping, folders, layout.data
+            folders, validating = add_external(
+                task, external, site_column, network_column, mapping, folders, records
             )
-        names = [f"{network}/{site}" for network, sites in folders.items() for site in sites]
-        if unknown := set(hospital_policies or ()).difference(names):
-            raise InvalidInputError(f"{min(unknown)!r} is not one of the hospitals: {', '.join(names)}")
-        built, cache = task.build(layout.task), task.model_cache.resolve()
-        approval = ApprovalOptions(accepts_initial_adapter=task.has_outside_start)
-        create = partial(
-            Consortium.create,
-            built,
-            folders,
-            layout,
-            cache,
-            threads=threads or 1,
-            policy=policy,
-            hospital_policies=hospital_policies,
-            approval=approval,
+        if not isinstance(deployed, bool):
+            layout = deployed.layout
+        elif deployed:
+            layout = RunLayout(stack.enter_context(claim_folder(out, None)))
+            stack.callback(_delete_checkpoints, layout)
+        else:
+            options = asdict(partitioner) | {
+                "validate": validate,
+                "baselines": baselines if isinstance(baselines, bool) else sorted(baselines),
+                "learning_curve": learning_curve,
+                "personalize": personalize,
+                "policy": dict(policy or {}),
+                "hospital_policies": {name: dict(each) for name, each in (hospital_policies or {}).items()},
+                "malicious": sorted(malicious),
+                "pause": pause,
+            }
+            inputs = SimulationInputs.describe(task, folders, validating, options)
+            layout = RunLayout(stack.enter_context(claim_folder(out, inputs)), scratch)
+        saved, cache = SavedState(layout, keeps_models=learning_curve), task.model_cache.resolve()
+        if run := None if deployed else _open_unfinished(layout, cache):
+            saved.restore(run)
+        built = _read_built_task(layout, run) if run else task.build(layout.task)
+        consortium = _create_consortium(
+            task, built, folders, validating, layout, threads or 1, policy, hospital_policies
         )
-        consortium = create(external=validating)
-        if small := consortium.find_small_hospitals():
-            consortium = create(external=[*validating, *small])
-            print_status("\n".join(f"warning: {each}" for each in small.values()))
-            if len(consortium.training_folders) < MIN_NETWORKS:
-                raise InvalidInputError(
-                    f"fewer than {MIN_NETWORKS} networks are large enough to train and vote; use more data "
-                    "or fewer hospitals, or relax the policy with min_group_records=1"
-                )
-        consortium.require_playable()
         training = consortium.training_folders
         alone = list(training if baselines is True else baselines or ())
         if unknown := {*alone, *malicious} - training.keys():
@@ -189,13 +192,99 @@ def simulate(
             consortium.require_test_records()
         if learning_curve and not consortium.list_test_files():
             raise InvalidInputError(f"a learning curve needs test records, but no hospital has a {TEST_FILE}")
-        relaxed = consortium.list_relaxed_rules()
-        run = Run.create(
-            layout.folder, built.spec, model_cache=cache, columns=task.columns, relaxed_rules=relaxed
+        run = run or Run.create(
+            layout.folder,
+            built.spec,
+            model_cache=cache,
+            columns=task.columns,
+            relaxed_rules=consortium.list_relaxed_rules(),
+            unfinished_rounds=built.terms.rounds,
         )
-        on_error.pop_all()
+        saved.publish(run)
+        stack.callback(saved.publish_site_logs)
+        _announce(task, consortium, run, validate=validate)
+        with preloading, _start(task, consortium, malicious, scratch, deployed=deployed) as running:
+            model = _play(running, run, saved, built.terms.rounds, pause=pause)
+            if validate and model.digest != built.spec.initial_adapter_digest and not saved.is_validated:
+                saved.add_validation(run, running.validate(model))
+            report = None if isinstance(running, InProcessConsortium) else running.report()
+        # These train one model at a time.
+        consortium = replace(consortium, threads=threads or min(_MAX_THREADS, count_cores()))
+        if baselines:
+            _add_baselines(run, consortium, alone)
+        if learning_curve:
+            _add_learning_curve(run, consortium, saved)
+        if personalize:
+            add_hospital_runs(run, consortium, model, task.columns)
+        saved.finish(run)
+    if report is not None:
+        report = report.model_copy(update={"test_set": run.learning_curve, "validation": run.validation})
+        write_json(layout.report, report.model_dump(mode="json"))
+    return run
+
+
+def _open_unfinished(layout: RunLayout, cache: Path) -> Run | None:
+    """Return the run that has begun in a folder, if any. It may have no model yet."""
+    if not ((folder := layout.folder) / RUN_FILE).exists():
+        return None
+    run = Run(folder, read_spec(folder / SPEC_FILE), cache, RunFile.read(folder))
+    print_status(f"resuming {folder} after {len(run.rounds)} round(s)")
+    return run
+
+
+def _read_built_task(layout: RunLayout, run: Run) -> BuiltTask:
+    """Return the task with which a run began. Building it again could round its initial adapter otherwise."""
+    try:
+        built = BuiltTask.read(layout.task)
+    except (OSError, ProtocolError) as error:
+        raise InvalidInputError(f"cannot resume {run.folder}: {error}; choose a new folder") from error
+    if built.spec.digest != run.spec.digest:
+        raise InvalidInputError(f"cannot resume {run.folder}: its task was edited; choose a new folder")
+    return built
+
+
+def _create_consortium(
+    task: Task,
+    built: BuiltTask,
+    folders: DataFolders,
+    external: Sequence[Path],
+    layout: RunLayout,
+    threads: int,
+    policy: Mapping[str, object] | None,
+    hospital_policies: Mapping[str, Mapping[str, object]] | None,
+) -> Consortium:
+    """Return a consortium that can play the task. Hospitals that are too small for that only validate."""
+    names = [f"{network}/{site}" for network, sites in folders.items() for site in sites]
+    if unknown := set(hospital_policies or ()).difference(names):
+        raise InvalidInputError(f"{min(unknown)!r} is not one of the hospitals: {', '.join(names)}")
+    create = partial(
+        Consortium.create,
+        built,
+        folders,
+        layout,
+        task.model_cache.resolve(),
+        threads=threads,
+        policy=policy,
+        hospital_policies=hospital_policies,
+        approval=ApprovalOptions(accepts_initial_adapter=task.has_outside_start),
+    )
+    consortium = create(external=external)
+    if small := consortium.find_small_hospitals():
+        consortium = create(external=[*external, *small])
+        print_status("\n".join(f"warning: {each}" for each in small.values()))
+        if len(consortium.training_folders) < MIN_NETWORKS:
+            raise InvalidInputError(
+                f"fewer than {MIN_NETWORKS} networks are large enough to train and vote; use more data "
+                "or fewer hospitals, or relax the policy with min_group_records=1"
+            )
+    consortium.require_playable()
+    return consortium
+
+
+def _announce(task: Task, consortium: Consortium, run: Run, *, validate: bool) -> None:
+    """Say what the hospitals have agreed to, and what limits the votes and the validation."""
     print_status(consortium.describe_consent())
-    if not built.spec.has_scores:
+    if not run.spec.has_scores:
         print_status(f"warning: {NO_SCORES_NOTICE}")
     elif shared := consortium.count_shared_probes():
         print_status(
@@ -203,36 +292,30 @@ def simulate(
         )
     if validate:
         print_status(consortium.describe_precision(is_continued="start_from" in task.settings))
-    with ExitStack() as cleanup:
-        if owns_folder:
-            cleanup.callback(_delete_private_files, consortium)
-        round_models = Path(cleanup.enter_context(TemporaryDirectory(dir=run.folder)))
-        with preloading, _start(task, consortium, malicious, deployed=deployed) as running:
-            for result in running.play(pause=pause):
-                _save_round(run, result)
-                if learning_curve:
-                    (round_models / f"{result.number}.safetensors").write_bytes(result.model.data)
-                print_status(str(run.rounds[-1]))
-                if result.alert:
-                    print_status(f"warning: {_describe_alert(result.alert, pause=pause)}")
-            if len(run.rounds) < built.terms.rounds and not (run.alert and pause):
-                print_status("stopped early: the validation loss no longer improved enough")
-            is_trained = result.model.digest != built.spec.initial_adapter_digest
-            if validate and is_trained and (validation := running.validate(result.model)):
-                run.add_validation(validation)
-            report = None if isinstance(running, InProcessConsortium) else running.report()
-        # These train one model at a time.
-        consortium = replace(consortium, threads=threads or min(_MAX_THREADS, count_cores()))
-        if baselines:
-            _add_baselines(run, consortium, alone)
-        if learning_curve:
-            _add_learning_curve(run, consortium, round_models)
-        if personalize:
-            add_hospital_runs(run, consortium, result.model, task.columns)
-    if report is not None:
-        report = report.model_copy(update={"test_set": run.learning_curve, "validation": run.validation})
-        write_json(layout.report, report.model_dump(mode="json"))
-    return run
+
+
+def _play(
+    running: "InProcessConsortium | DeployedConsortium",
+    run: Run,
+    saved: SavedState,
+    rounds: int,
+    *,
+    pause: bool,
+) -> Parent:
+    """Play and record the remaining rounds, and return the final model."""
+    if isinstance(running, InProcessConsortium):
+        results = running.play(pause=pause, earlier=saved.list_results())
+    else:
+        results = running.play(pause=pause)
+    for result in results:
+        saved.add_round(run, result)
+        print_status(str(run.rounds[-1]))
+        if result.alert:
+            print_status(f"warning: {_describe_alert(result.alert, pause=pause)}")
+    if len(run.rounds) < rounds and not (run.alert and pause):
+        print_status("stopped early: the validation loss no longer improved enough")
+    assert saved.model is not None
+    return saved.model
 
 
 def _describe_alert(alert: QualityAlert, *, pause: bool) -> str:
@@ -243,12 +326,10 @@ def _describe_alert(alert: QualityAlert, *, pause: bool) -> str:
     return f"{alert.describe()} To play all rounds anyway, pass --no-pause (in Python, pause=False)."
 
 
-def _delete_private_files(consortium: Consortium) -> None:
-    """Delete the records and the hospitals' own updates, because people pass runs around."""
-    shutil.rmtree(consortium.layout.data, ignore_errors=True)
-    for site in (site for network in consortium.networks.values() for site in network.sites):
-        assert site.state_folder is not None
-        delete_checkpoints(site.state_folder)
+def _delete_checkpoints(layout: RunLayout) -> None:
+    """Delete deployed hospitals' own updates, because people pass runs around."""
+    for state_folder in layout.networks.glob("*/*/state"):
+        delete_checkpoints(state_folder)
 
 
 def _apply_overrides(
@@ -260,108 +341,6 @@ def _apply_overrides(
     given: dict[str, object] = {"rounds": rounds, "terms": dict(terms or {})}
     changes = {key: value for key, value in given.items() if value not in (None, {})}
     return task.update(**changes) if changes else task
-
-
-def _create_folder(out: str | Path | None) -> Path:
-    names = (Path("run" if number == 1 else f"run-{number}") for number in count(1))
-    folder = next(each for each in names if not each.exists()) if out is None else Path(out)
-    if folder.exists():
-        raise InvalidInputError(f"{folder} exists: choose a new folder for the run")
-    make_output_folder(folder)
-    return folder.resolve()
-
-
-def _place_records(
-    task: Task,
-    data: DataSource,
-    partitioner: Partitioner,
-    site_column: str | None,
-    network_column: str | None,
-    mapping: TomlSource | None,
-    folder: Path,
-) -> DataFolders:
-    is_random = partitioner != Partitioner(seed=partitioner.seed, limit=partitioner.limit)
-    if isinstance(data, str | Path) and any(Path(data).glob(f"*/*/{TRAINING_FILE}")):
-        if is_random or partitioner.limit or site_column or network_column or mapping:
-            raise InvalidInputError(
-                f"{data} is already partitioned: omit the options that partition, limit or map data"
-            )
-        return find_hospitals(Path(data))
-    if not (site_column or is_random):
-        site_column = task.columns.get("site")
-    elif not (site_column or network_column) and (ignored := task.columns.get("site")):
-        print_status(f"dividing the patients at random, not by the site column {ignored!r}")
-    if task.spec.training.secure_aggregation and site_column and not network_column:
-        raise InvalidInputError(
-            f"secure aggregation needs {MIN_MASKING_SITES} hospitals per network, but each value of "
-            f"{site_column!r} would be a network: group them with --column network=NAME (in Python, "
-            "network_column), or pass --networks to divide the patients at random"
-        )
-    if task.spec.training.secure_aggregation and not (site_column or partitioner.hospitals):
-        partitioner = replace(partitioner, hospitals=MIN_MASKING_SITES)
-    checked, sites, networks = _check_rows(task, data, site_column, network_column, mapping)
-    partition = partitioner.assign(checked.strata, checked.patients, sites, networks)
-    sizes = (
-        f"{name} {' + '.join(str(len(each)) for each in own.values())}" for name, own in partition.items()
-    )
-    print_status(f"records: {', '.join(sizes)}")
-    return write_partition(
-        checked, partition, folder, isolates_patients=task.spec.isolates_patients, allow_empty=True
-    )
-
-
-def _check_rows(
-    task: Task,
-    data: DataSource,
-    site_column: str | None,
-    network_column: str | None,
-    mapping: TomlSource | None,
-) -> tuple[CheckResult, Sequence[str], Sequence[str]]:
-    """Return the usable rows, and each one's site and network where a column names them."""
-    columns = [each for each in (site_column, network_column) if each]
-    by_column = {each: task.check(data, columns={"site": each}, mapping=mapping) for each in columns}
-    checked, *others = list(by_column.values()) or [task.check(data, mapping=mapping)]
-    if any(each.lines != checked.lines for each in others):
-        raise InvalidInputError(f"some rows have a value in only one of {site_column} and {network_column}")
-    for warning in checked.warnings:
-        print_status(f"warning: {warning}")
-    if checked.rejected:
-        print_status(
-            f"only {len(checked.lines):,} rows are usable; `collegium check` shows what the others lack"
-        )
-    sites, networks = (by_column[each].sites if each else () for each in (site_column, network_column))
-    return checked, sites, networks
-
-
-def _add_external(
-    task: Task,
-    data: DataSource,
-    site_column: str | None,
-    network_column: str | None,
-    mapping: TomlSource | None,
-    training: DataFolders,
-    folder: Path,
-) -> tuple[DataFolders, list[Path]]:
-    """Write the records of the hospitals that only validate; return all folders, and theirs."""
-    if not site_column and (remembered := task.columns.get("site")):
-        # The file of a single hospital needs no site column.
-        site_column = remembered if task.check(data, mapping=mapping).sites else None
-    checked, sites, networks = _check_rows(task, data, site_column, network_column, mapping)
-    partition = Partitioner().assign(
-        checked.strata, checked.patients, sites or [_EXTERNAL] * len(checked.lines), networks
-    )
-    written = write_partition(
-        checked,
-        partition,
-        folder / f".{_EXTERNAL}",
-        isolates_patients=task.spec.isolates_patients,
-        allow_empty=True,
-    )
-    merged = {name: dict(each) for name, each in training.items()}
-    for name, hospitals in written.items():
-        own = merged.setdefault(name, {})
-        own |= {f"{site}-{_EXTERNAL}" if site in own else site: path for site, path in hospitals.items()}
-    return merged, [path for each in written.values() for path in each.values()]
 
 
 def _require_daily_limits(consortium: Consortium) -> None:
@@ -395,7 +374,12 @@ def _describe_for_hub(task: Task) -> Task:
 
 @contextmanager
 def _start(
-    task: Task, consortium: Consortium, malicious: Collection[str], *, deployed: "bool | LocalDeployment"
+    task: Task,
+    consortium: Consortium,
+    malicious: Collection[str],
+    scratch: Path,
+    *,
+    deployed: "bool | LocalDeployment",
 ) -> Iterator["InProcessConsortium | DeployedConsortium"]:
     backends = dict.fromkeys(malicious, POISONING_BACKEND)
     if not isinstance(deployed, bool):
@@ -410,7 +394,7 @@ def _start(
         workers = _choose_workers(task, consortium)
         with (
             progress_bars() as update,
-            closing(InProcessConsortium(consortium, backends, update, workers)) as local,
+            closing(InProcessConsortium(consortium, backends, update, workers, scratch)) as local,
         ):
             yield local
 
@@ -450,44 +434,27 @@ def _estimate_gpu_bytes(consortium: Consortium, cost: Mapping[str, float]) -> in
     return int(cost["weight_bytes"] + cost["step_memory_bytes"])
 
 
-def _save_round(run: Run, result: RoundResult) -> None:
-    """Record a round in a run, and make its model the federated one."""
-    run.add_adapter(FEDERATED, result.model.data)
-    run.add_round(
-        RoundSummary(
-            round=result.number,
-            outcome=result.phase.label,
-            model_digest=result.model.digest,
-            proposals={network: standing.name.lower() for network, standing in result.standings.items()},
-            losses_before_nats=dict(result.losses_before_nats),
-            losses_after_nats=dict(result.losses_after_nats),
-            improvement_micronats=result.improvement_micronats,
-            voter_metric=result.voter_metric,
-            alert=result.alert,
-        )
-    )
-
-
 def _add_baselines(run: Run, consortium: Consortium, alone: Collection[str]) -> None:
     """Train each of these networks alone, and then centrally, and store the adapters in a run."""
     # Imported here so that bad input is rejected before PyTorch is loaded.
     from deploy.consortium.baselines import Baselines
 
     with progress_bars() as update:
-        for name, adapter in Baselines(consortium, update).train(alone):
+        for name, adapter in Baselines(consortium, update).train(alone, done=run.adapters):
             run.add_adapter(name, adapter)
             print_status(f"trained the baseline: {name}")
 
 
-def _add_learning_curve(run: Run, consortium: Consortium, round_models: Path) -> None:
-    """Evaluate the base model, the rounds' models in this folder and any baselines, and plot the result."""
-    earlier = {
-        f"{ROUND_PREFIX}{each.round}": round_models / f"{each.round}.safetensors" for each in run.rounds[:-1]
-    }
+def _add_learning_curve(run: Run, consortium: Consortium, saved: SavedState) -> None:
+    """Evaluate the base model, the rounds' models and any baselines, and plot the result."""
+    earlier = {f"{ROUND_PREFIX}{each.round}": saved.get_model_file(each.round) for each in run.rounds[:-1]}
     print_status("evaluating each round's model on the hospitals' test records")
     found = run.evaluate(consortium.list_test_files(), compare=earlier, num_generated=0)
     in_order = {name: found.models[name] for name in (BASE, *earlier, FEDERATED)} | found.models
-    curve = found.model_copy(update={"models": in_order}).select(*dict.fromkeys([found.metrics[0], LOSS]))
+    notes = tuple(each for each in found.notes if each not in run.warnings)
+    curve = found.model_copy(update={"models": in_order, "notes": notes}).select(
+        *dict.fromkeys([found.metrics[0], LOSS])
+    )
     run.add_learning_curve(curve)
     curve.plot_rounds(consortium.layout.learning_curve)
 

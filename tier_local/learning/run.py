@@ -2,7 +2,7 @@
 
     task.json                  the task's spec
     adapter.safetensors        the federated model
-    run.json                   the columns, the rounds and the relaxed rules
+    run.json                   the columns, the rounds, the relaxed rules, and whether it is unfinished
     validation.json            the federated model's metrics at all hospitals
     learning-curve.json        the metrics of each round's model, if the simulation evaluated them
     recalibration.json         a hospital's own recalibrations, by the model's digest
@@ -105,12 +105,14 @@ class Run:
     @classmethod
     def load(cls, folder: str | Path, model_cache: str | Path = DEFAULT_CACHE) -> Self:
         """Open the folder of a simulation, or one with `task.json` and `adapter.safetensors` from a hub."""
-        folder = Path(folder)
+        contents = RunFile.read(folder := Path(folder))
         if missing := [name for name in (SPEC_FILE, ADAPTER_FILE) if not (folder / name).is_file()]:
+            if contents.unfinished_rounds:
+                raise InvalidInputError(f"{folder} has no model yet: {contents.list_warnings()[0]}")
             raise InvalidInputError(
                 f"{folder} has no {missing[0]}; name the folder of a simulation, or of a download from a hub"
             )
-        return cls(folder, read_spec(folder / SPEC_FILE), Path(model_cache), RunFile.read(folder))
+        return cls(folder, read_spec(folder / SPEC_FILE), Path(model_cache), contents)
 
     @classmethod
     def create(
@@ -122,6 +124,7 @@ class Run:
         columns: Mapping[str, str] | None = None,
         relaxed_rules: Sequence[str] = (),
         owner: Owner | None = None,
+        unfinished_rounds: int | None = None,
     ) -> Self:
         """Start a run without adapters, in a folder that holds no run yet.
 
@@ -132,6 +135,7 @@ class Run:
             columns: The training data's column for each role, by which test data is read too.
             relaxed_rules: The default rules that do not apply. They are printed with every result.
             owner: The hospital, if the run will hold its own models.
+            unfinished_rounds: The planned rounds of a simulation, which is then unfinished until `finish`.
         """
         if (folder / RUN_FILE).exists():
             raise InvalidInputError(f"{folder} already holds a run; choose another folder")
@@ -141,7 +145,12 @@ class Run:
             folder,
             spec,
             model_cache,
-            RunFile(columns=dict(columns or {}), relaxed_rules=tuple(relaxed_rules), owner=owner),
+            RunFile(
+                columns=dict(columns or {}),
+                relaxed_rules=tuple(relaxed_rules),
+                owner=owner,
+                unfinished_rounds=unfinished_rounds,
+            ),
         )
         run._save()
         return run
@@ -150,6 +159,16 @@ class Run:
     def rounds(self) -> Sequence[RoundSummary]:
         """What happened in each round. Empty for a download from a hub."""
         return self._contents.rounds
+
+    @property
+    def is_finished(self) -> bool:
+        """False while the simulation is running, and if it was interrupted."""
+        return self._contents.unfinished_rounds is None
+
+    @property
+    def warnings(self) -> list[str]:
+        """What every result of the run states, such as that it is unfinished."""
+        return self._contents.list_warnings()
 
     @property
     def alert(self) -> QualityAlert | None:
@@ -217,6 +236,11 @@ class Run:
     def add_round(self, summary: RoundSummary) -> None:
         """Record a round."""
         self._contents.rounds.append(summary)
+        self._save()
+
+    def finish(self) -> None:
+        """Record that the simulation has done all that it was asked to."""
+        self._contents.unfinished_rounds = None
         self._save()
 
     def add_adapter(self, name: str, data: Buffer) -> None:
@@ -397,6 +421,7 @@ class Run:
             label, and `patient` if the data names one. A record that the model cannot judge, as with a value
             outside the task's range, has an `error` instead of a prediction.
         """
+        self._print_warnings()
         tensors = None if adapter == BASE else self.load_adapter(adapter)
         results: list[dict[str, Any]] = []
         examples = []
@@ -443,6 +468,7 @@ class Run:
                 "this model cannot chat: it reads or writes more than text; use `predict`"
             )
         tensors = None if adapter == BASE else self.load_adapter(adapter)
+        self._print_warnings()
         return Chat(self._kind, self._model, tensors)
 
     def export(
@@ -474,6 +500,8 @@ class Run:
         name, revision = (None, None) if is_whole else self._name_base_model(base)
         hospital = None if self._contents.owner is None else self._contents.owner.name
         options = ExportOptions(name, revision, rounds or len(self.rounds) or None, hospital=hospital)
+        options = replace(options, warnings=self.warnings)
+        self._print_warnings()
         if calibration := self._find_calibration(adapter or self.default_adapter, recalibration):
             options = replace(
                 options,
@@ -537,7 +565,7 @@ class Run:
             raise InvalidInputError(
                 f"{self.folder} records no validation losses; a private task has them only with probes"
             )
-        figure = ResultFigure((7, 3.8), self._list_relaxed_rules())
+        figure = ResultFigure((7, 3.8), [*self.warnings, *self._list_relaxed_rules()])
         axes = figure.add_subplot(xlabel="round", ylabel="nats")
         for network, curve in sorted(curves.items()):
             axes.plot(list(curve), list(curve.values()), "o-", label=network)
@@ -595,7 +623,11 @@ class Run:
         return {role: name for role, name in {**named, **columns}.items() if name and role != "site"}
 
     def _list_alerts(self) -> list[str]:
-        return [self.alert.describe()] if self.alert else []
+        return [*self.warnings, *([self.alert.describe()] if self.alert else [])]
+
+    def _print_warnings(self) -> None:
+        for warning in self.warnings:
+            print_status(f"warning: {warning}")
 
     def _list_relaxed_rules(self) -> list[str]:
         return [f"relaxed: {rule}" for rule in self.relaxed_rules]

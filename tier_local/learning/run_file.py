@@ -1,9 +1,10 @@
 """`run.json`: what a run's folder says about itself, beside its spec and its models."""
 
+from operator import not_
 from pathlib import Path
 from typing import Self, TypeVar
 
-from pydantic import BaseModel, ConfigDict, FiniteFloat, ValidationError
+from pydantic import BaseModel, ConfigDict, Field, FiniteFloat, ValidationError
 
 from contracts.sanitize import describe_validation_error
 from tier_local.common.errors import InvalidInputError
@@ -41,12 +42,22 @@ class RunFile(BaseModel):
     adapters: list[str] = []
     rounds: list[RoundSummary] = []
     owner: Owner | None = None
+    unfinished_rounds: int | None = Field(None, exclude_if=not_)
 
     @classmethod
     def read(cls, folder: Path) -> Self:
         """Read a run's file. A download from a hub has none, and holds only the federated model."""
         file = folder / RUN_FILE
         return read_json(cls, file, "the run") if file.exists() else cls(adapters=[FEDERATED])
+
+    def list_warnings(self) -> list[str]:
+        """Say why the run's model is not what its task describes."""
+        if self.unfinished_rounds is None:
+            return []
+        return [
+            f"the run is unfinished, with {len(self.rounds)} of {self.unfinished_rounds} round(s) played; "
+            "unless it is still running, repeat its `simulate` command to resume it"
+        ]
 
 
 def read_json(model: type[_ModelT], file: Path, what: str) -> _ModelT:

@@ -273,6 +273,11 @@ def delete_checkpoints(state_folder: Path, task_digest: str = "") -> None:
                 shutil.rmtree(folder)
 
 
+def list_optimizer_files(state_folder: Path) -> list[Path]:
+    """List the only checkpoints of a site that a later round reads."""
+    return list((state_folder / CHECKPOINTS_FOLDER).glob("*/*.optimizer"))
+
+
 def _update_checksum(checksum: int, chunk: Buffer) -> int:
     # It only has to detect damage. SHA-256 can take longer than a large adapter's transfer.
     return zlib.crc32(chunk, checksum)

@@ -160,6 +160,7 @@ class ExportOptions:
         hospital: That site's name.
         logit_scale: The factor on the logits before the offsets are added.
         recalibration: Describes a recalibration, for the model card.
+        warnings: What the model card must say first, such as that the run is unfinished.
     """
 
     base: str | None = None
@@ -169,6 +170,7 @@ class ExportOptions:
     hospital: str | None = None
     logit_scale: float = 1.0
     recalibration: str | None = None
+    warnings: Sequence[str] = ()
 
     @property
     def unscaled_offsets(self) -> NDArray[np.float64] | None:

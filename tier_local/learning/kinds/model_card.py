@@ -127,4 +127,5 @@ def _render_summary(spec: TaskSpec, options: ExportOptions, facts: Mapping[str, 
         rows["gradient averaging"] = "each network's server saw the gradient of every batch"
     table = "\n".join(f"| {name} | {sanitize_line(value)} |" for name, value in rows.items())
     duration = "" if rounds is None else f" in {rounds} round{'' if rounds == 1 else 's'}"
-    return f"# {spec.name}\n\nTrained with Collegium{duration}.\n\n| | |\n|---|---|\n{table}\n"
+    warnings = "".join(f"**Warning:** {sanitize_line(each)}.\n\n" for each in options.warnings)
+    return f"# {spec.name}\n\n{warnings}Trained with Collegium{duration}.\n\n| | |\n|---|---|\n{table}\n"

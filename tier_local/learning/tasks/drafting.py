@@ -61,7 +61,12 @@ from tier_local.learning.plugins.authoring import build_wheel
 from tier_local.learning.plugins.scripts import SCRIPT_TRAINER
 from tier_local.learning.plugins.store import Plugin, install_plugin, read_wheel
 from tier_local.learning.tasks.check import survey_data
-from tier_local.learning.tasks.continuation import recall_columns, recall_weights, report_changes
+from tier_local.learning.tasks.continuation import (
+    list_run_warnings,
+    recall_columns,
+    recall_weights,
+    report_changes,
+)
 from tier_local.learning.tasks.draft_options import (
     choose_epsilon,
     name_columns,
@@ -242,6 +247,8 @@ def draft(
     files = open_tables(data)
     if start is not None:
         named = recall_columns(start, files[0], named) | named
+        for warning in list_run_warnings(start):
+            warn(f"warning: {start_from}: {warning}")
     files, site = separate_sites(files, named.pop("site", None), named, warn)
     probe_files = None if probes is None else open_tables(probes)
     installed = _install(Path(plugin), cache, warn) if plugin else None

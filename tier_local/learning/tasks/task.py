@@ -214,6 +214,10 @@ class Task:
         start.require_same_model(self._spec_without_noise.model_copy(update={"base_model": self._base_model}))
         return start
 
+    def hash_published_files(self) -> dict[str, str]:
+        """Return the digest of each file that goes into the initial adapter, by its key in the draft."""
+        return {key: _hash_file(key, Path(name)) for key, (name, _) in self._published_files.items()}
+
     def build(self, folder: str | Path) -> BuiltTask:
         """Create the initial adapter, and write it into a folder with the spec and the terms."""
         folder, draft = Path(folder), self.spec

@@ -79,12 +79,13 @@ def test_no_process_outlives_an_interrupted_script(tmp_path: Path, victim: str) 
     environment = os.environ | {
         "PYTHONPATH": str(Path(collegium.__file__).parents[1]),
         "OMP_NUM_THREADS": "2",
+        "TMPDIR": str(tmp_path),
     }
     with psutil.Popen(
         [sys.executable, script], cwd=tmp_path, env=environment, stderr=subprocess.PIPE, text=True
     ) as parent:
         try:
-            until(lambda: any(tmp_path.glob("run/networks/*/*/state/checkpoints")), 300, "training")
+            until(lambda: any(tmp_path.glob("*/networks/*/*/state/checkpoints")), 300, "training")
             workers = list_workers(parent)
             if victim == "worker":
                 for each in workers:

@@ -20,6 +20,7 @@ from deploy.consortium.in_process import InProcessConsortium
 from tests.support.kind_data import make_table
 from tests.support.local_policies import policy_fields
 from tests.support.local_world import LocalWorld, draft, make_world, write_records
+from tests.support.simulated_tables import ROWS, draft_table
 from tier_local.common.errors import JobFailedError
 from tier_local.learning.training.learner import Learner
 from tier_local.site.policy.budgets import find_exceeded_daily_limit
@@ -29,7 +30,6 @@ from tier_local.site.policy.schema import PAUSE_FILE, read_policy
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 
 TRAINING = {"steps": 20, "inner_rounds": 2, "batch_size": 8, "learning_rate": 0.01, "seed": 7}
-ROWS = make_table(600)
 
 
 @pytest.fixture(scope="module")
@@ -41,13 +41,7 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> LocalWorld:
 
 @pytest.fixture
 def task(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> collegium.Task:
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("tier_local.learning.evaluation.intervals.RESAMPLES", 20)
-    monkeypatch.setattr("os.sched_getaffinity", lambda _: {0})
-    drafted = collegium.draft(
-        ROWS, kind="tabular-classification", rounds=1, private=False, model_cache=tmp_path / "models"
-    )
-    return drafted.update(training={"steps": 10, "epochs": None})
+    return draft_table(tmp_path, monkeypatch)
 
 
 def invoke(world: LocalWorld, folder: Path, *options: str, source: Path | None = None, **changes: Any) -> Any:
@@ -115,7 +109,7 @@ def test_a_network_that_refuses_to_validate_costs_no_model(
     validate = InProcessConsortium.validate
 
     def pause_and_validate(self: InProcessConsortium, model: Any) -> Any:
-        next(Path().rglob("north/north/**/policy.json")).with_name(PAUSE_FILE).touch()
+        self._consortium.layout.policy_file("north", "north").with_name(PAUSE_FILE).touch()
         return validate(self, model)
 
     monkeypatch.setattr(InProcessConsortium, "validate", pause_and_validate)

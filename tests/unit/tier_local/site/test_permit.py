@@ -553,6 +553,7 @@ FILE_MANAGERS = {
     "hospital/doctor",
     "nvflare/runners/sandbox_profiles",
     "deploy/consortium/partition",
+    "deploy/consortium/placement",
     "deploy/consortium/simulation",
     "deploy/demo/run",
 }
