@@ -59,6 +59,7 @@ class Study:
         rounds: The number of rounds that changed the model, if known.
         task: The task's number on chain, if known.
         is_simulation: Whether all hospitals ran on one machine.
+        omits_noise: Whether a simulation trained a private task without its noise.
         missing_networks: The networks that took part in the task, but have not validated the model.
         epsilon_spent: By network, the highest ε that one of its hospitals reports to have spent.
         warnings: What readers must know first, such as relaxed rules or withdrawn consent.
@@ -70,6 +71,7 @@ class Study:
     rounds: int | None = None
     task: int | None = None
     is_simulation: bool = False
+    omits_noise: bool = False
     missing_networks: Sequence[str] = ()
     epsilon_spent: Mapping[str, float] = field(default_factory=dict)
     warnings: Sequence[str] = ()

@@ -106,6 +106,13 @@ def simulate(
     pause: Annotated[
         bool, typer.Option(help="Stop a private task where a hub would pause it.", rich_help_panel=_RULES)
     ] = True,
+    noise: Annotated[
+        bool,
+        typer.Option(
+            help="--no-noise shows what a private task's noise costs. The model has no privacy.",
+            rich_help_panel=_RULES,
+        ),
+    ] = True,
     model_cache: CacheOption = DEFAULT_CACHE,
     threads: Annotated[
         int | None,
@@ -138,6 +145,7 @@ def simulate(
         policy=dict(map(_parse_policy_change, policy or ())),
         malicious=malicious or (),
         pause=pause,
+        noise=noise,
         deployed=deployed,
         out=out,
         threads=threads,
@@ -150,6 +158,7 @@ def simulate(
         "proposal_bytes": get_proposal_format(run.spec).file_bytes,
         "rounds": [each.model_dump(mode="json") for each in run.rounds],
         "alert": run.alert and run.alert.model_dump(mode="json"),
+        "warnings": run.warnings,
         "relaxed_rules": run.relaxed_rules,
         "validation": run.validation and run.validation.model_dump(mode="json"),
         "learning_curve": (curve := run.learning_curve) and json.loads(curve.model_dump_json()),
@@ -162,6 +171,7 @@ def simulate(
         *([f"{run.validation}\nstudy report: {study}\n"] if run.validation else []),
         *(f"{name}\n{each}\n" for name, each in comparisons.items()),
         *([run.alert.describe()] if run.alert else []),
+        *(f"warning: {each}" for each in run.warnings),
         *(f"relaxed: {rule}" for rule in run.relaxed_rules),
         f"a proposal has {report['proposal_bytes']:,} bytes",
         f"wrote {run.folder}; to compare its models, run: collegium evaluate {run.folder} TEST_DATA{cache}",

@@ -58,6 +58,7 @@ class InProcessConsortium:
         workers: The result of `plan_workers`. With several, hospitals work in parallel, and each network's
             backend is called in its own thread. Otherwise they take turns in this process.
         scratch: The folder for the files of a round. Default: the system's temporary folder.
+        adds_noise: False trains a private task without noise, and so without privacy.
 
     Attributes:
         backends: The inner tier of each network that takes part in rounds, by name.
@@ -70,6 +71,8 @@ class InProcessConsortium:
         progress: Callable[[str, int, int], None] = lambda *_: None,
         workers: Sequence[Mapping[str, str]] = (),
         scratch: Path | None = None,
+        *,
+        adds_noise: bool = True,
     ) -> None:
         self._scratch = scratch
         self._consortium, self._progress, self._misbehaving = consortium, progress, inner_backends or {}
@@ -80,6 +83,7 @@ class InProcessConsortium:
                 f"{network}: {JOB_KIND_LABELS.get(kind, 'validating')}", done, total
             ),
             SitePool(workers) if self._is_parallel else None,
+            adds_noise=adds_noise,
         )
         self._all_backends: dict[str, LocalTierBackend] = {}
         for name, network in consortium.networks.items():

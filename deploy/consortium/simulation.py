@@ -33,7 +33,7 @@ from tier_local.learning.data.records import TEST_FILE, TRAINING_FILE, read_json
 from tier_local.learning.data.tables import DataSource
 from tier_local.learning.evaluation.results import BASE, FEDERATED, LOSS, ROUND_PREFIX
 from tier_local.learning.run import HOSPITALS_FOLDER, Run
-from tier_local.learning.run_file import RUN_FILE, RunFile
+from tier_local.learning.run_file import NO_NOISE_WARNING, RUN_FILE, UNFINISHED_WARNING, RunFile
 from tier_local.learning.tasks.task import Task
 from tier_local.runners.in_process import build_site_file
 from tier_local.runners.site_pool import plan_workers, preload_workers
@@ -74,6 +74,7 @@ def simulate(
     hospital_policies: Mapping[str, Mapping[str, object]] | None = None,
     malicious: Collection[str] = (),
     pause: bool = True,
+    noise: bool = True,
     deployed: "bool | LocalDeployment" = False,
     out: str | Path | None = None,
     threads: int | None = None,
@@ -120,6 +121,8 @@ def simulate(
         malicious: The networks that reverse and boost their updates, and vote against all others.
         pause: Stop a private task where a hub would pause it: if the networks refuse each other's work, or
             the model is harmed or stays at the trivial answer. `Run.alert` has the cause. False goes on.
+        noise: False trains a private task without its noise, and changes nothing else, to show what the
+            noise costs. The model then has no privacy. Votes and the validation keep their noise.
         deployed: Start NVFlare, Flower, the hub and a chain, verify the rounds, and write `report.json`.
             Needs a source checkout, and cannot resume. A `LocalDeployment` keeps running afterwards. Its
             folder replaces `out`, and keeps the records.
@@ -143,6 +146,10 @@ def simulate(
         )
     if threads is not None and not 1 <= threads <= _MAX_THREADS:
         raise InvalidInputError(f"threads must be from 1 to {_MAX_THREADS}, not {threads}")
+    if not noise and deployed:
+        raise InvalidInputError("deployed hospitals always add their noise: omit --no-noise or --deployed")
+    if not (noise or task.spec.has_noisy_updates):
+        raise InvalidInputError("the task is not private, so it has no noise to remove: omit --no-noise")
     if deployed:
         task = _describe_for_hub(task)
     if isinstance(deployed, bool):
@@ -173,6 +180,7 @@ def simulate(
                 "hospital_policies": {name: dict(each) for name, each in (hospital_policies or {}).items()},
                 "malicious": sorted(malicious),
                 "pause": pause,
+                "noise": noise,
             }
             inputs = SimulationInputs.describe(task, folders, validating, options)
             layout = RunLayout(stack.enter_context(claim_folder(out, inputs)), scratch)
@@ -199,11 +207,15 @@ def simulate(
             columns=task.columns,
             relaxed_rules=consortium.list_relaxed_rules(),
             unfinished_rounds=built.terms.rounds,
+            omits_noise=not noise,
         )
         saved.publish(run)
         stack.callback(saved.publish_site_logs)
         _announce(task, consortium, run, validate=validate)
-        with preloading, _start(task, consortium, malicious, scratch, deployed=deployed) as running:
+        with (
+            preloading,
+            _start(task, consortium, malicious, scratch, deployed=deployed, noise=noise) as running,
+        ):
             model = _play(running, run, saved, built.terms.rounds, pause=pause)
             if validate and model.digest != built.spec.initial_adapter_digest and not saved.is_validated:
                 saved.add_validation(run, running.validate(model))
@@ -283,7 +295,7 @@ def _create_consortium(
 
 def _announce(task: Task, consortium: Consortium, run: Run, *, validate: bool) -> None:
     """Say what the hospitals have agreed to, and what limits the votes and the validation."""
-    print_status(consortium.describe_consent())
+    print_status(f"warning: {NO_NOISE_WARNING}" if run.omits_noise else consortium.describe_consent())
     if not run.spec.has_scores:
         print_status(f"warning: {NO_SCORES_NOTICE}")
     elif shared := consortium.count_shared_probes():
@@ -380,6 +392,7 @@ def _start(
     scratch: Path,
     *,
     deployed: "bool | LocalDeployment",
+    noise: bool,
 ) -> Iterator["InProcessConsortium | DeployedConsortium"]:
     backends = dict.fromkeys(malicious, POISONING_BACKEND)
     if not isinstance(deployed, bool):
@@ -394,7 +407,9 @@ def _start(
         workers = _choose_workers(task, consortium)
         with (
             progress_bars() as update,
-            closing(InProcessConsortium(consortium, backends, update, workers, scratch)) as local,
+            closing(
+                InProcessConsortium(consortium, backends, update, workers, scratch, adds_noise=noise)
+            ) as local,
         ):
             yield local
 
@@ -451,7 +466,7 @@ def _add_learning_curve(run: Run, consortium: Consortium, saved: SavedState) -> 
     print_status("evaluating each round's model on the hospitals' test records")
     found = run.evaluate(consortium.list_test_files(), compare=earlier, num_generated=0)
     in_order = {name: found.models[name] for name in (BASE, *earlier, FEDERATED)} | found.models
-    notes = tuple(each for each in found.notes if each not in run.warnings)
+    notes = tuple(each for each in found.notes if not each.startswith(UNFINISHED_WARNING))
     curve = found.model_copy(update={"models": in_order, "notes": notes}).select(
         *dict.fromkeys([found.metrics[0], LOSS])
     )
@@ -466,7 +481,8 @@ def add_hospital_runs(
     from tier_local.hospital.personalization import FinishedTask, personalize
 
     initial = consortium.read_initial_adapter().adapter
-    task = FinishedTask(run.spec, shared, consortium.task.terms.rounds, initial, columns, run.relaxed_rules)
+    rounds = consortium.task.terms.rounds
+    task = FinishedTask(run.spec, shared, rounds, initial, columns, run.relaxed_rules, run.omits_noise)
     for name, network in consortium.networks.items():
         for site in network.training_sites:
             folder = run.folder / HOSPITALS_FOLDER / name / site.name

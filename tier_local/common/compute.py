@@ -28,6 +28,7 @@ class ComputeOptions:
         attn_implementation: How to compute attention. Default: Transformers' choice.
         micro_batch_tokens: Upper limit on the tokens of one pass. Default: only memory limits them.
         uses_fast_paths: False keeps a language model on Transformers' own forward pass, for a comparison.
+        adds_noise: False leaves the noise out of DP-SGD's steps. See `SiteFile.adds_noise`.
     """
 
     device: "torch.device" = field(default_factory=partial(select_device, "auto"))
@@ -35,6 +36,7 @@ class ComputeOptions:
     attn_implementation: AttnImplementation | None = None
     micro_batch_tokens: int | None = None
     uses_fast_paths: bool = True
+    adds_noise: bool = True
 
     def dump_without_device(self) -> dict[str, Any]:
         """Return the other options as JSON values, for a process that selects its own device."""

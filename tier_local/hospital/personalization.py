@@ -57,6 +57,7 @@ class FinishedTask:
         initial: The initial adapter. None recomputes it.
         columns: The column for each role, by which the resulting run reads new data.
         relaxed_rules: The default rules that did not apply in a simulation.
+        omits_noise: Whether that simulation trained a private task without its noise.
     """
 
     spec: TaskSpec
@@ -65,6 +66,7 @@ class FinishedTask:
     initial: Tensors | None = None
     columns: Mapping[str, str] = field(default_factory=dict)
     relaxed_rules: Sequence[str] = ()
+    omits_noise: bool = False
 
 
 def personalize(
@@ -147,6 +149,7 @@ def personalize(
             columns=task.columns,
             relaxed_rules=task.relaxed_rules,
             owner=owner,
+            omits_noise=task.omits_noise,
         )
         for name, tensors in adapters.items():
             run.add_adapter(
@@ -156,7 +159,7 @@ def personalize(
             run.set_recalibration(name, fitted.get(name))
         details = {
             "too_long": records.test.too_long,
-            "notes": (_describe_default(owner), *_list_caveats(spec, initial, records)),
+            "notes": (*run.warnings, _describe_default(owner), *_list_caveats(spec, initial, records)),
             "relaxed_rules": run.relaxed_rules,
             "adapter_digests": {name: file_digest(file) for name, file in run.adapters.items()},
         }

@@ -64,7 +64,7 @@ from tier_local.learning.models.model_cache import find as find_base_model
 from tier_local.learning.models.model_files import require_same_model
 from tier_local.learning.plugins.store import find_kind_plugin
 from tier_local.learning.round_summary import RoundSummary
-from tier_local.learning.run_file import RUN_FILE, Owner, RunFile, read_json
+from tier_local.learning.run_file import RUN_FILE, Owner, RunFile, list_run_warnings, read_json
 from tier_local.learning.tasks.check import load_records, refuse_test_part
 from tier_local.learning.training.saved_adapter import SavedAdapter, load_adapter_tensors
 from tier_local.learning.training.task_model import TaskModel
@@ -108,7 +108,7 @@ class Run:
         contents = RunFile.read(folder := Path(folder))
         if missing := [name for name in (SPEC_FILE, ADAPTER_FILE) if not (folder / name).is_file()]:
             if contents.unfinished_rounds:
-                raise InvalidInputError(f"{folder} has no model yet: {contents.list_warnings()[0]}")
+                raise InvalidInputError(f"{folder} has no model yet: {contents.list_warnings()[-1]}")
             raise InvalidInputError(
                 f"{folder} has no {missing[0]}; name the folder of a simulation, or of a download from a hub"
             )
@@ -125,6 +125,7 @@ class Run:
         relaxed_rules: Sequence[str] = (),
         owner: Owner | None = None,
         unfinished_rounds: int | None = None,
+        omits_noise: bool = False,
     ) -> Self:
         """Start a run without adapters, in a folder that holds no run yet.
 
@@ -136,6 +137,7 @@ class Run:
             relaxed_rules: The default rules that do not apply. They are printed with every result.
             owner: The hospital, if the run will hold its own models.
             unfinished_rounds: The planned rounds of a simulation, which is then unfinished until `finish`.
+            omits_noise: Whether a private task is trained without its noise.
         """
         if (folder / RUN_FILE).exists():
             raise InvalidInputError(f"{folder} already holds a run; choose another folder")
@@ -150,6 +152,7 @@ class Run:
                 relaxed_rules=tuple(relaxed_rules),
                 owner=owner,
                 unfinished_rounds=unfinished_rounds,
+                omits_noise=omits_noise,
             ),
         )
         run._save()
@@ -164,6 +167,11 @@ class Run:
     def is_finished(self) -> bool:
         """False while the simulation is running, and if it was interrupted."""
         return self._contents.unfinished_rounds is None
+
+    @property
+    def omits_noise(self) -> bool:
+        """Whether the run has no privacy although its task has, after `simulate(noise=False)`."""
+        return self._contents.omits_noise
 
     @property
     def warnings(self) -> list[str]:
@@ -389,10 +397,11 @@ class Run:
                 num_generated=num_generated,
                 num_samples=num_samples,
             )
+        warned = (f"{name}: {text}" for name, each in others.items() for text in list_run_warnings(each.file))
         return evaluation.model_copy(
             update={
                 "rejected": tuple(rejected),
-                "notes": (*evaluation.notes, *self._list_alerts()),
+                "notes": (*evaluation.notes, *self._list_alerts(), *warned),
                 "relaxed_rules": self.relaxed_rules,
                 "adapter_digests": {name: file_digest(file) for name, file in files.items()},
             }
@@ -500,7 +509,7 @@ class Run:
         name, revision = (None, None) if is_whole else self._name_base_model(base)
         hospital = None if self._contents.owner is None else self._contents.owner.name
         options = ExportOptions(name, revision, rounds or len(self.rounds) or None, hospital=hospital)
-        options = replace(options, warnings=self.warnings)
+        options = replace(options, warnings=self.warnings, omits_noise=self.omits_noise)
         self._print_warnings()
         if calibration := self._find_calibration(adapter or self.default_adapter, recalibration):
             options = replace(
@@ -532,6 +541,7 @@ class Run:
             self.validation,
             rounds=sum(each.outcome == "final" for each in self.rounds) if self.rounds else None,
             is_simulation=bool(self.rounds),
+            omits_noise=self.omits_noise,
             warnings=[
                 *notes,
                 *self._list_alerts(),

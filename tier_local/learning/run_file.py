@@ -12,8 +12,11 @@ from tier_local.common.files import read_input
 from tier_local.learning.evaluation.calibration import Calibration
 from tier_local.learning.evaluation.results import FEDERATED, SHARED
 from tier_local.learning.round_summary import RoundSummary
+from tier_local.learning.training.saved_adapter import find_task_folder
 
 RUN_FILE = "run.json"
+UNFINISHED_WARNING = "the run is unfinished"
+NO_NOISE_WARNING = "the run has no privacy: it trained with --no-noise, so the task's ε does not hold"
 _ModelT = TypeVar("_ModelT", bound=BaseModel)
 
 
@@ -43,6 +46,7 @@ class RunFile(BaseModel):
     rounds: list[RoundSummary] = []
     owner: Owner | None = None
     unfinished_rounds: int | None = Field(None, exclude_if=not_)
+    omits_noise: bool = Field(False, exclude_if=not_)
 
     @classmethod
     def read(cls, folder: Path) -> Self:
@@ -52,12 +56,18 @@ class RunFile(BaseModel):
 
     def list_warnings(self) -> list[str]:
         """Say why the run's model is not what its task describes."""
-        if self.unfinished_rounds is None:
-            return []
-        return [
-            f"the run is unfinished, with {len(self.rounds)} of {self.unfinished_rounds} round(s) played; "
-            "unless it is still running, repeat its `simulate` command to resume it"
-        ]
+        warnings = [NO_NOISE_WARNING] if self.omits_noise else []
+        if self.unfinished_rounds is not None:
+            warnings.append(
+                f"{UNFINISHED_WARNING}, with {len(self.rounds)} of {self.unfinished_rounds} round(s) played; "
+                "unless it is still running, repeat its `simulate` command to resume it"
+            )
+        return warnings
+
+
+def list_run_warnings(adapter_file: Path) -> list[str]:
+    """Return the warnings of the run that an adapter is from, if it is from one."""
+    return RunFile.read(folder).list_warnings() if (folder := find_task_folder(adapter_file)) else []
 
 
 def read_json(model: type[_ModelT], file: Path, what: str) -> _ModelT:

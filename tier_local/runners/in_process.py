@@ -126,9 +126,17 @@ class InProcessRunner:
         on_progress: Called with the network's name, the kind of job, and the numbers of finished and of all
             steps or records.
         host: Where the sites work. Default: in this process, one after the other.
+        adds_noise: False makes the sites train a private task without noise, to show what the noise costs.
     """
 
-    def __init__(self, on_progress: OnProgress = lambda *_: None, host: SiteHost | None = None) -> None:
+    def __init__(
+        self,
+        on_progress: OnProgress = lambda *_: None,
+        host: SiteHost | None = None,
+        *,
+        adds_noise: bool = True,
+    ) -> None:
+        self._adds_noise = adds_noise
         self._on_progress, self._host = on_progress, host or _SerialHost()
 
     def __call__(
@@ -139,7 +147,8 @@ class InProcessRunner:
         Raises:
             DeadlineExceededError: The deadline passed. It is checked between steps.
         """
-        sites, adapter = _LocalSites(network, job, out, self._host, self._on_progress), None
+        sites = _LocalSites(network, job, out, self._host, self._on_progress, adds_noise=self._adds_noise)
+        adapter = None
         try:
             outcome, adapter = sites.run(inputs)
         except Cancelled as cancelled:
@@ -193,7 +202,14 @@ class _LocalSites:
     """The sites of one job. Takes the place of NVFlare's controller, and delivers messages by a call."""
 
     def __init__(
-        self, network: Network, job: Job, out: Path, host: SiteHost, on_progress: OnProgress
+        self,
+        network: Network,
+        job: Job,
+        out: Path,
+        host: SiteHost,
+        on_progress: OnProgress,
+        *,
+        adds_noise: bool,
     ) -> None:
         self.job, self.work, self.heartbeats = job, out / _WORK_FOLDER, Heartbeats()
         self._out, self._host, self._on_progress = out, host, partial(on_progress, network.name)
@@ -204,6 +220,8 @@ class _LocalSites:
             add_default_policy(network, site, job, out / _HOSPITALS_FOLDER) for site in network.sites
         ]
         self._files = {site.name: build_site_file(network, site, self.work) for site in hospitals}
+        if not adds_noise:
+            self._files = {name: each.without_noise() for name, each in self._files.items()}
         self._roster = network.build_roster(job.deadline_unix_s)
 
     def run(self, inputs: Mapping[str, Buffer]) -> tuple[Outcome, memoryview | None]:

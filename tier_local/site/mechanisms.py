@@ -286,7 +286,9 @@ class _Private(Mechanism):
         # The draw is paid for by the task's first round, and must not come from a trial's records.
         if not is_trial and (row := self._read_row()) is not None:
             return row
-        counts_S = draw_counts(scope.spec, dataset.examples, self.group(dataset))
+        counts_S = draw_counts(
+            scope.spec, dataset.examples, self.group(dataset), adds_noise=scope.site.adds_noise
+        )
         assert counts_S is not None
         row = [*counts_S.tolist(), float(counts_S.sum())]
         if is_trial:

@@ -126,6 +126,7 @@ class PendingResult:
                 "not named in the approval, or not with the key that `peers` pins"
             )
         std = spec.privacy.noise_multiplier / math.sqrt(1 if others else len(keys))
+        std = std if self._site.adds_noise else 0.0
         terms = masked_sums.iter_update_terms(spec, request.part, gradient.adapter, self._start, self._start)
         noisy = map_in_threads(lambda each: each + sample_gaussian(each.size, std), terms, self._site.threads)
         return MaskedValues(self._session.mask(noisy, masked_sums.NOISY_RESOLUTION), signature)

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
-from pydantic import BaseModel, ConfigDict, ValidationError
+from pydantic import BaseModel, ConfigDict, Field, ValidationError, field_validator
 
 from contracts.sanitize import describe_validation_error
 from tier_local.common.compute import ComputeOptions
@@ -53,6 +53,8 @@ class SiteFile(BaseModel):
     """Who receives the replies, as written to the egress log."""
     is_simulated: bool = False
     """Whether the whole network runs on this machine. The site's key then follows from its name."""
+    adds_noise: bool = Field(True, exclude=True)
+    """False trains a private task without noise. Only `without_noise` sets it: no file or message can."""
     log_trainer_output: bool = False
     """Whether the site's log gets a plugin's errors and its trainer's output, which may quote records."""
     policy_file: Path
@@ -62,6 +64,19 @@ class SiteFile(BaseModel):
     """Expiry of the site's TLS certificate, if it has one. The server sees it on every connection anyway."""
     key_file: Path | None = None
     """The certificate's private key, which signs the site's keys in secure aggregation and in a swarm."""
+
+    @field_validator("adds_noise")
+    @classmethod
+    def _require_noise(cls, adds_noise: bool) -> bool:
+        if not adds_noise:
+            raise ValueError("only `collegium simulate --no-noise` trains without noise")
+        return adds_noise
+
+    def without_noise(self) -> Self:
+        """Return the settings of a simulated site that trains without noise, and so without privacy."""
+        if not self.is_simulated or self.key_file is not None:
+            raise InvalidInputError(f"{self.site} is not a simulated site, so it must add its noise")
+        return self.model_copy(update={"adds_noise": False})
 
     @property
     def work_folder(self) -> Path:
@@ -103,7 +118,13 @@ class SiteFile(BaseModel):
 
     def build_compute_options(self, device: "torch.device") -> ComputeOptions:
         """Return the site's options for a model on `device`, to which its `device` setting has resolved."""
-        return ComputeOptions(device, self.threads, self.attn_implementation, self.micro_batch_tokens)
+        return ComputeOptions(
+            device,
+            self.threads,
+            self.attn_implementation,
+            self.micro_batch_tokens,
+            adds_noise=self.adds_noise,
+        )
 
     def with_dataset(self, name: str) -> Self:
         """Return these settings with the folder of a data set."""

@@ -161,6 +161,7 @@ class ExportOptions:
         logit_scale: The factor on the logits before the offsets are added.
         recalibration: Describes a recalibration, for the model card.
         warnings: What the model card must say first, such as that the run is unfinished.
+        omits_noise: Whether a simulation trained a private task without its noise.
     """
 
     base: str | None = None
@@ -171,6 +172,7 @@ class ExportOptions:
     logit_scale: float = 1.0
     recalibration: str | None = None
     warnings: Sequence[str] = ()
+    omits_noise: bool = False
 
     @property
     def unscaled_offsets(self) -> NDArray[np.float64] | None:

@@ -115,11 +115,13 @@ def _render_summary(spec: TaskSpec, options: ExportOptions, facts: Mapping[str, 
     rows["task"] = f"`{spec.name}`, digest `{spec.digest}`"
     if options.hospital is not None:
         rows["hospital"] = f"{escape_markdown(options.hospital)}'s own model; protect it like its records"
+    elif options.omits_noise:
+        rows["differential privacy"] = "none: trained without the task's noise"
     elif (privacy := spec.privacy) is not None:
         rows["differential privacy"] = (
             f"at most ε = {privacy.epsilon:g}, δ = {privacy.delta:g} per {privacy.unit}"
         )
-    if spec.shares_noise:
+    if spec.shares_noise and not options.omits_noise:
         rows["noise"] = (
             "hospitals that relied on each other shared it, and their ε assumes that all were honest"
         )

@@ -44,11 +44,6 @@ def recall_weights(earlier: TaskSpec, data: DraftSettings, *, is_private: bool) 
     return earlier.data.model_dump(include=_WEIGHT_KEYS) if is_kept else {}
 
 
-def list_run_warnings(start: SavedAdapter) -> list[str]:
-    """Return the warnings of the run that an adapter is from, such as that it is unfinished."""
-    return RunFile.read(folder).list_warnings() if (folder := find_task_folder(start.file)) else []
-
-
 def report_changes(earlier: TaskSpec, spec: TaskSpec, warn: Callable[[str], None]) -> None:
     """Name the data settings in which a task differs from the one that it continues."""
     ignored = _SAMPLE_KEYS | (set() if earlier.data.list_subgroups() or earlier.data.labels else _WEIGHT_KEYS)

@@ -60,13 +60,9 @@ from tier_local.learning.models.model_size import build_empty_model, get_context
 from tier_local.learning.plugins.authoring import build_wheel
 from tier_local.learning.plugins.scripts import SCRIPT_TRAINER
 from tier_local.learning.plugins.store import Plugin, install_plugin, read_wheel
+from tier_local.learning.run_file import list_run_warnings
 from tier_local.learning.tasks.check import survey_data
-from tier_local.learning.tasks.continuation import (
-    list_run_warnings,
-    recall_columns,
-    recall_weights,
-    report_changes,
-)
+from tier_local.learning.tasks.continuation import recall_columns, recall_weights, report_changes
 from tier_local.learning.tasks.draft_options import (
     choose_epsilon,
     name_columns,
@@ -247,7 +243,7 @@ def draft(
     files = open_tables(data)
     if start is not None:
         named = recall_columns(start, files[0], named) | named
-        for warning in list_run_warnings(start):
+        for warning in list_run_warnings(start.file):
             warn(f"warning: {start_from}: {warning}")
     files, site = separate_sites(files, named.pop("site", None), named, warn)
     probe_files = None if probes is None else open_tables(probes)

@@ -73,7 +73,7 @@ def _count_labels(
 
 
 def draw_counts(
-    spec: TaskSpec, examples: Sequence[AnyExample], patients: Patients
+    spec: TaskSpec, examples: Sequence[AnyExample], patients: Patients, *, adds_noise: bool = True
 ) -> NDArray[np.float64] | None:
     """Return a private task's noisy counts of patients by label, `(S,)`; None if it pays for none.
 
@@ -81,7 +81,7 @@ def draw_counts(
     """
     if spec.privacy is None or (std := spec.privacy.label_noise_multiplier) is None:
         return None
-    counts_S = sample_gaussian(len(spec.data.labels or ["all"]), std)
+    counts_S = sample_gaussian(len(spec.data.labels or ["all"]), std if adds_noise else 0.0)
     # One record of each patient, so the sensitivity is 1.
     for (index,) in sample_patients(patients, rate=1, max_records=1):
         counts_S[examples[index].stratum if spec.data.labels else 0] += 1

@@ -100,7 +100,7 @@ class Learner:
         ranks: Ranks | None = None,
     ) -> None:
         torch.set_num_threads(compute.threads)
-        self.device = compute.device
+        self.device, self._adds_noise = compute.device, compute.adds_noise
         configure_determinism(self.device)
         self._kind, self._spec, self._ranks = kind, spec, ranks or Ranks()
         self._boundary = ErrorBoundary(is_strict=not (catches_errors and self._ranks.can_abandon_passes))
@@ -159,7 +159,7 @@ class Learner:
             if patients is None:
                 raise ValueError("a task with differential privacy needs `patients`")
             private = PrivateGradient(self._context, examples, patients)
-            return optimize(lambda _, check: private.compute(check, adds_noise=True))
+            return optimize(lambda _, check: private.compute(check, adds_noise=self._adds_noise))
         plain = PlainGradient(self._context, examples, self._loss_scaler)
         rows = self.model.prepare_training(
             plain.examples, range(len(examples)), steps.total * training.batch_size

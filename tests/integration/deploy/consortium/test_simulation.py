@@ -184,7 +184,7 @@ def test_a_run_that_a_daily_limit_would_stop_is_refused_before_it_trains(
 def test_only_the_rounds_for_which_a_network_is_drawn_count_against_its_daily_limits(
     task: collegium.Task, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def stop(*_: object) -> None:
+    def stop(*_: object, **__: object) -> None:
         raise InterruptedError
 
     monkeypatch.setattr(InProcessConsortium, "play", stop)
