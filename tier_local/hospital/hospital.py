@@ -33,6 +33,7 @@ from contracts.validation.precision import describe_precision
 from tier_local.common.errors import InvalidInputError, PluginError, PolicyRefusalError
 from tier_local.common.files import mmap_chunks
 from tier_local.common.report import Progress
+from tier_local.hospital.budget_outlook import RetrainingOutlook, predict_budget
 from tier_local.hospital.dataset_fit import (
     DatasetCheck,
     DatasetSize,
@@ -170,6 +171,7 @@ class OfferReview(HospitalTask):
     `default_dataset` is the one that an approval gets unless it names another. `conflict` says why the data
     set of a planned approval cannot serve the task, and `needs_waiver` whether a waiver is what it lacks.
     Only the approval itself checks the stored values. At a single hospital, it also accepts the `terms`.
+    `retraining` is what remains of the patients' privacy budgets afterwards, if they limit the task.
     """
 
     summary: Facts
@@ -181,6 +183,7 @@ class OfferReview(HospitalTask):
     noise_peers: list[str]
     """The hospitals on which an approval can rely for their shares of the noise."""
     has_base_model: bool
+    retraining: RetrainingOutlook | None = None
     conflict: str | None = None
     needs_waiver: bool = False
 
@@ -510,12 +513,13 @@ class Hospital:
         if offer and offer.rounds > (grant.rounds if grant else planned_rounds):
             message = f"The network announces {offer.rounds} rounds. To take part, approve that many."
             warnings.append(Risk("more_rounds", message))
+        dataset = grant.dataset if grant else self.name_dataset(spec)
+        read_patients = cache(partial(self._read_patients, spec, dataset, records))
         if grant:
             granted = details["The approval"] = describe_grant(spec, grant, policy)
             if not set(grant.uses).isdisjoint(ROUND_USES):
                 granted["Forecast"], missed = review_forecast(self.settings.state_folder, spec, policy)
                 warnings += missed
-            read_patients = cache(partial(self._read_patients, spec, grant.dataset, records))
             if "validate" in grant.uses:
                 granted["Precision"] = self._predict_precision(spec, grant, read_patients().size)
                 warnings += self._find_split_risks(spec, grant)
@@ -532,13 +536,14 @@ class Hospital:
                     "and this task's ε does not cover what other tasks reveal about the same patients."
                 )
                 warnings.append(Risk("waived_dataset", message))
-            elif spec.privacy is not None:
-                outlook, suffices = self._predict_budget(spec, grant, policy, read_patients().named)
-                granted["Budget"] = outlook
-                if not suffices:
-                    warnings.append(Risk("budget_spent", f"The privacy budget {outlook}."))
         asked: Sequence[GrantedUse] = ["statistics"] if status.is_feasibility else approval.DEFAULT_USES
-        summary = TaskSummary(spec, self.settings.network, policy, grant.uses if grant else asked, grant)
+        uses, retraining = grant.uses if grant else asked, None
+        if spec.privacy is not None and not policy.get_dataset(dataset).privacy_waived:
+            state, facts = self.settings.state_folder, details["The approval" if grant else "What is sent"]
+            outlook = predict_budget(state, policy, spec, uses, dataset, read_patients().named)
+            facts |= outlook.to_facts()
+            warnings, retraining = warnings + outlook.list_risks(), outlook.retraining
+        summary = TaskSummary(spec, self.settings.network, policy, uses, grant)
         return OfferReview(
             **dict(status),
             summary=summary.to_facts(),
@@ -549,6 +554,7 @@ class Hospital:
             noise_peers=sorted(policy.peers.keys() - {policy.site}) if spec.shares_noise else [],
             has_base_model=spec.base_model.source.kind != "none",
             warnings=warnings,
+            retraining=retraining,
         )
 
     def forecast(
@@ -663,33 +669,6 @@ class Hospital:
         identifiers, rows = read_patient_ids(spec.data, file)
         with consent.open_ledger(self.settings.state_folder) as ledger:
             return _Patients(set(map(ledger.hash_patient, identifiers)), len(identifiers) or rows)
-
-    def _predict_budget(
-        self, spec: TaskSpec, grant: Grant, policy: Policy, patients: set[bytes]
-    ) -> tuple[str, bool]:
-        """Say for how many patients the budget covers a private task, and return whether that is all."""
-        assert spec.privacy is not None
-        state = self.settings.state_folder
-        if privacy_budget.needs_recovery(state):
-            return "is unknown, so your site will refuse the task until the budget is recovered", False
-        try:
-            with lock_egress_log(state) as log, consent.open_ledger(state) as ledger:
-                budgets = patient_budgets.PatientBudgets(
-                    log.rows, policy, spec.digest, spec.privacy, grant.uses
-                )
-                budgets.require_room()
-                hashes = set(map(ledger.keyed_hash, patients))
-                spent = budgets.find_spent(ledger, hashes or ledger.list_private_patients())
-        except PolicyRefusalError as error:
-            return f"does not suffice, so your site will refuse the task: {error.detail}", False
-        if spec.privacy.unit == "record":
-            return "suffices, even if the same people were in all earlier tasks", True
-        if patients:
-            covered = f"{len(patients) - len(spent)} of the {len(patients)} patients in {grant.dataset}"
-        else:
-            covered = f"all but {len(spent)} patients of earlier tasks" if spent else "every patient"
-        consequence = ". Your site leaves the others out, and tells nobody" if spent else ""
-        return f"suffices for {covered}{consequence}", not spent
 
     def _predict_precision(self, spec: TaskSpec, grant: Grant, patients: int) -> str:
         """Say what a validation at this hospital could report. It does not know the others' sizes."""

@@ -9,10 +9,12 @@ patients, and that which was assumed after a restore.
 """
 
 import time
+from bisect import bisect_right
 from collections import Counter
-from collections.abc import Collection, Iterable, Sequence, Set
+from collections.abc import Collection, Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass
 from functools import cache, cached_property
+from typing import NamedTuple
 
 from contracts.api.status import Privacy
 from contracts.job import JobKind
@@ -23,6 +25,35 @@ from tier_local.privacy.accounting import Usage, compose_tasks
 from tier_local.site.policy.consent import ConsentLedger, TaskParticipation
 from tier_local.site.policy.egress import EgressRow, PrivacyEvent, select_events
 from tier_local.site.policy.schema import Policy
+
+MAX_FURTHER_TASKS = 100
+"""Where `PatientBudgets.count_remainders` stops counting."""
+
+
+class PlannedTask(NamedTuple):
+    """A private task that has spent nothing yet, and the kinds of job that it may run."""
+
+    settings: DifferentialPrivacy
+    uses: Collection[JobKind]
+
+    @property
+    def has_only_statistics(self) -> bool:
+        """Whether it neither trains, votes nor tests."""
+        return set(self.uses) == {"statistics"}
+
+    @property
+    def usage(self) -> Usage:
+        """The work for which a site would reserve its patients' budgets."""
+        limits = Usage.from_limits(self.settings)
+        statistics = limits.statistics if "statistics" in self.uses else 0
+        return (Usage() if self.has_only_statistics else limits)._replace(statistics=statistics)
+
+
+class Remainder(NamedTuple):
+    """A patient's total after a task, and how many more such tasks they can afford."""
+
+    epsilon: float
+    further_tasks: int
 
 
 @dataclass(frozen=True)
@@ -64,6 +95,37 @@ class PatientBudgets:
 
         return {each for each in patients if is_spent(_find_own(participants, each))}
 
+    def select_pending(self, approved: Mapping[str, PlannedTask]) -> list[PlannedTask]:
+        """Return those of the other approved tasks, by digest, that have reserved nobody's budget yet."""
+        charged = _list_participations(self._charges)
+        return [
+            each
+            for digest, each in approved.items()
+            if digest != self.task_digest
+            and TaskParticipation(digest, each.has_only_statistics) not in charged
+        ]
+
+    def count_remainders(
+        self,
+        ledger: ConsentLedger,
+        patients: Set[bytes],
+        pending: Sequence[PlannedTask],
+        *,
+        with_newcomer: bool,
+    ) -> list[tuple[Remainder, int | None]]:
+        """Count the patients by what they have left after this task and the `pending` ones.
+
+        `with_newcomer` adds an entry without a count, for someone who has been in no task. A task that
+        protects records has only such an entry, for someone who has been in all.
+        """
+        charged, participants = _list_participations(self._charges), ledger.read_participants()
+        if self.settings.unit == "record":
+            return [(self._compute_remainder(charged, pending), None)]
+        everybody = charged - participants.keys()
+        histories = Counter(_find_own(participants, each) | everybody for each in patients)
+        counts = [*histories.items(), *([(everybody, None)] if with_newcomer else [])]
+        return [(self._compute_remainder(known, pending), count) for known, count in counts]
+
     def read_version(self, ledger: ConsentLedger) -> object:
         """Return a value that changes whenever `find_spent` could return other patients. It reads none.
 
@@ -104,6 +166,17 @@ class PatientBudgets:
     def _compute_reserved(self, known: Set[TaskParticipation]) -> float:
         """Return a patient's total if they join this task, and their approved tasks spend all they may."""
         return compose_tasks(self._reserve(known).values(), self._delta)
+
+    def _compute_remainder(self, known: Set[TaskParticipation], pending: Sequence[PlannedTask]) -> Remainder:
+        tasks = [*self._reserve(known).values(), *((each.settings, each.usage) for each in pending)]
+        again, limit = PlannedTask(self.settings, self.uses), self.policy.privacy.max_total_epsilon
+
+        def compute_total(further: int) -> float:
+            return compose_tasks([*tasks, *[(again.settings, again.usage)] * further], self._delta)
+
+        further = bisect_right(range(1, MAX_FURTHER_TASKS + 1), limit, key=compute_total)
+        # Beyond the limit, the site leaves the patient out of a pending task.
+        return Remainder(min(compute_total(0), limit), further)
 
     def _reserve(self, known: Set[TaskParticipation]) -> dict[str, tuple[DifferentialPrivacy, Usage]]:
         """Return the settings and the work of each task in that total."""

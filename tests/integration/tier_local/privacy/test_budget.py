@@ -227,6 +227,38 @@ def test_a_task_uses_new_patients_and_silently_leaves_out_spent_ones(
     assert (used[-2], used[-1]) == (new, used[0])
 
 
+def test_the_review_counts_the_further_tasks_that_the_site_will_admit(
+    site: Site, task: DraftedTask, used: list[set[bytes | None]]
+) -> None:
+    def review(each: DraftedTask) -> tuple[list[tuple[int | None, int]], bool]:
+        found = site.hospital.review_task(each.spec)
+        assert found.retraining.describe() in found.describe_fully()
+        groups = [(group.patients, group.further_tasks) for group in found.retraining.groups]
+        return groups, "no_retraining" in [risk.code for risk in found.warnings]
+
+    full = task.spec.privacy, Usage.from_limits(task.spec.privacy)
+    two_tasks = compose_tasks([full, full], task.spec.privacy.delta) + 0.01
+    site.hospital.change_policy({"privacy": PRIVACY_LIMITS | {"max_total_epsilon": two_tasks}}, None)
+    (patients,) = {each.patients for each in site.hospital.list_datasets()}
+    assert review(task) == ([(patients, 1)], False)
+
+    # Not approved, so its patients are unknown. The first task has not begun, but may use them.
+    offered = copy.copy(task)
+    offered.spec = changed(task.spec, name="offered")
+    assert review(offered) == ([(None, 0)], True)
+
+    assert work_anew(site, task) is None
+    assert review(offered) == ([(len(used[0]), 0), (None, 1)], True)
+    new, second = add_dataset(site, known=30), approve_variant(site, task, name="second")
+    site.approve(second.spec, "second")
+    assert review(second) == ([(30, 0), (len(new), 1)], True)
+
+    third = approve_variant(site, task, name="third")
+    site.approve(third.spec, "second")
+    assert (work_anew(site, second), len(used[-1])) == (None, 30 + len(new))
+    assert (work_anew(site, third), used[-1]) == (None, new)
+
+
 def test_counts_reserve_only_their_own_share_and_leave_out_spent_patients(
     site: Site, task: DraftedTask, used: list[set[bytes | None]]
 ) -> None:

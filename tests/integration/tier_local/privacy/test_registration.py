@@ -121,7 +121,7 @@ def test_an_approval_predicts_for_the_patients_of_its_file(site: Site, private: 
     assert site.hospital.list_datasets() == []
     test_backup.run(*command, "--yes", "--records", write_rows(file, PATIENT_ROWS))
     registered = site.hospital.review_task(private.spec).details["The approval"]
-    for name in ("Precision", "Budget"):
+    for name in ("Precision", "Budget", "Retraining"):
         assert registered[name] in " ".join(shown.split())
 
 
