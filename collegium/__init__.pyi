@@ -19,6 +19,7 @@ from deploy.consortium.traffic import estimate_traffic as estimate_traffic
 from tier_local.common.errors import InvalidInputError as InvalidInputError
 from tier_local.learning.evaluation.results import Evaluation as Evaluation
 from tier_local.learning.run import Run as Run
+from tier_local.learning.run_comparison import compare_runs as compare_runs
 from tier_local.learning.tasks.drafting import draft as draft
 from tier_local.learning.tasks.task import Task as Task
 

@@ -5,6 +5,7 @@ import os
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -58,10 +59,16 @@ ThreadsOption = Annotated[
 
 @evaluate_app.result_command("evaluate")
 def evaluate(
-    run: RunArgument,
+    runs: Annotated[
+        list[Path],
+        typer.Argument(
+            help="A simulation's folder, or a download from a hub. Several are compared with the first."
+        ),
+    ],
     data: Annotated[Path, typer.Argument(help="Records of patients who were not in the training data.")],
     plot: Annotated[
-        Path | None, typer.Option(help="A .png, .svg or .pdf file. Default: RUN/evaluation.png.")
+        Path | None,
+        typer.Option(help="A .png, .svg or .pdf file. Default: RUN/evaluation.png or comparison.png."),
     ] = None,
     compare: Annotated[
         list[str] | None,
@@ -89,15 +96,18 @@ def evaluate(
     model_cache: CacheOption = DEFAULT_CACHE,
     threads: ThreadsOption = None,
 ) -> CommandResult:
-    """Compare a run's models on test records, with 95% confidence intervals that resample patients."""
+    """Compare the models of one or more runs on test records, with 95% intervals that resample patients."""
     from tier_local.cli.jobs import parse_named_files
     from tier_local.learning.data.layout import parse_assignments
+    from tier_local.learning.run_comparison import compare_runs
 
+    run = runs[0]
     if plot is None:
-        plot = run / "evaluation.png" if os.access(run, os.W_OK) else None
+        plot = run / ("comparison.png" if runs[1:] else "evaluation.png") if os.access(run, os.W_OK) else None
     elif plot.suffix not in (".png", ".svg", ".pdf") or not os.access(plot.parent, os.W_OK):
         raise InvalidInputError(f"--plot {plot}: name a .png, .svg or .pdf file in a writable folder")
-    evaluation = _load_run(run, model_cache, threads).evaluate(
+    loaded = [_load_run(each, model_cache, threads) for each in runs]
+    evaluation = (partial(compare_runs, loaded) if runs[1:] else loaded[0].evaluate)(
         data,
         columns=parse_assignments(column or (), "--column"),
         mapping=mapping,

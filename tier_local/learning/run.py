@@ -50,6 +50,7 @@ from tier_local.learning.data.row_files import RowFile
 from tier_local.learning.data.tables import DataSource, open_tables
 from tier_local.learning.evaluation.calibration import Calibration, fit_calibration
 from tier_local.learning.evaluation.evaluator import Evaluator, Metric
+from tier_local.learning.evaluation.resamples import Resamples
 from tier_local.learning.evaluation.results import (
     BASE,
     CENTRAL,
@@ -336,6 +337,7 @@ class Run:
         num_samples: int = 0,
         intervals: bool = True,
         recalibration: bool = True,
+        on_resamples: Callable[[Resamples], None] | None = None,
     ) -> Evaluation:
         """Compare the base model and all trained ones, with 95% intervals that resample patients.
 
@@ -353,6 +355,7 @@ class Run:
             num_samples: The number of records to show with each language model's completion.
             intervals: False skips the resampling, which takes most of a small model's time.
             recalibration: False leaves out any recalibration. The models of `compare` never have one.
+            on_resamples: Receives the metrics on every resample, as `collegium.compare_runs` needs them.
         """
         if (limit is not None and limit < 1) or min(num_generated, num_samples) < 0:
             raise InvalidInputError("limit must be positive, and num_generated and num_samples at least 0")
@@ -396,6 +399,7 @@ class Run:
                 self.default_adapter,
                 num_generated=num_generated,
                 num_samples=num_samples,
+                on_resamples=on_resamples,
             )
         warned = (f"{name}: {text}" for name, each in others.items() for text in list_run_warnings(each.file))
         return evaluation.model_copy(

@@ -20,6 +20,7 @@ from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.records import Record, sample_evenly
 from tier_local.learning.evaluation.calibration import Calibration
 from tier_local.learning.evaluation.intervals import PatientBootstrap
+from tier_local.learning.evaluation.resamples import ResampledMetric, Resamples
 from tier_local.learning.evaluation.results import (
     BASE,
     LOSS,
@@ -39,16 +40,9 @@ _Indices = NDArray[np.int64]
 
 
 @dataclass(frozen=True, eq=False)
-class _Resampled:
-    values: NDArray[np.float64]
-    bootstrap: PatientBootstrap
-    records: int
-
-
-@dataclass(frozen=True, eq=False)
 class _Scores:
     inference: Inference
-    metrics: dict[str, _Resampled]
+    metrics: dict[str, ResampledMetric]
 
 
 class Evaluator:
@@ -109,6 +103,7 @@ class Evaluator:
         *,
         num_generated: int = 0,
         num_samples: int = 0,
+        on_resamples: Callable[[Resamples], None] | None = None,
     ) -> Evaluation:
         """Evaluate the base model and the adapters.
 
@@ -117,6 +112,7 @@ class Evaluator:
             reference: The model from which the others' differences are measured.
             num_generated: The number of records for which a chat model generates a completion.
             num_samples: The number of records to include with each model's completion.
+            on_resamples: Receives the metrics on every resample, to compare them with another task's.
 
         Raises:
             InvalidInputError: A custom metric has no outputs to score, or its name is taken.
@@ -127,6 +123,10 @@ class Evaluator:
         scores = {BASE: base} | {
             name: self._score(name, each, num_generated) for name, each in adapters.items()
         }
+        if on_resamples is not None:
+            metrics = {name: each.metrics for name, each in scores.items()}
+            proportions = self._kind.proportions if self._intervals else ()
+            on_resamples(Resamples(self._test.records, metrics, proportions))
         labels, records = self._kind.data.labels or (), len(self._strata_N)
         return Evaluation(
             task_digest=self._spec.digest,
@@ -192,7 +192,7 @@ class Evaluator:
 
     def _resample(
         self, model: str, indices: _Indices, compute: Callable[[_Indices], Mapping[str, float]]
-    ) -> dict[str, _Resampled]:
+    ) -> dict[str, ResampledMetric]:
         """Bootstrap the metrics of some examples. `compute` takes positions in `indices`."""
         bootstrap = PatientBootstrap(
             [self._test.records[index].patient for index in indices], resample=self._intervals
@@ -202,7 +202,7 @@ class Evaluator:
             values.append(compute(rows))
             self._on_progress(f"{model}: resampling", len(values), len(bootstrap))
         return {
-            name: _Resampled(
+            name: ResampledMetric(
                 np.array([float(each.get(name, np.nan)) for each in values]), bootstrap, len(indices)
             )
             for name in values[0]
@@ -223,14 +223,10 @@ class Evaluator:
 
     def _summarize(self, scores: _Scores, reference: _Scores) -> Iterator[tuple[str, MetricResult]]:
         for name, metric in scores.metrics.items():
-            bootstrap, values_R, reference_R = metric.bootstrap, metric.values, reference.metrics[name].values
-            summarize = compare = bootstrap.summarize
-            # A plugin may report its accuracy in percent.
-            if self._intervals and name in self._kind.proportions and np.max([values_R, reference_R]) <= 1:
-                summarize, compare = bootstrap.summarize_proportion, bootstrap.summarize_proportion_difference
-            interval = summarize(values_R)
-            difference = None if scores is reference else compare(values_R - reference_R)
-            yield name, MetricResult(**interval.model_dump(), records=metric.records, difference=difference)
+            is_proportion = self._intervals and name in self._kind.proportions
+            interval, difference = metric.compare(reference.metrics[name], is_proportion=is_proportion)
+            own = None if scores is reference else difference
+            yield name, MetricResult(**interval.model_dump(), records=metric.records, difference=own)
 
     def _count_correct(self, predicted_N: _Indices) -> Iterator[StratumCount]:
         for index, label in enumerate(self._kind.data.labels or ()):
