@@ -8,8 +8,9 @@ from dataclasses import dataclass
 from typing import Any, Self
 
 from contracts.api.alerts import QualityAlert
-from contracts.api.rounds import ERROR_METRICS, VoterMetric
+from contracts.api.rounds import VoterMetric
 from contracts.protocol.settlement import Standing, is_majority
+from contracts.verdict import ERROR_METRICS, PERFECT_SCORES, orient
 
 WIDENING = 1.5
 """Widens a 95% interval to three standard errors, because a task is tested after every round."""
@@ -20,10 +21,6 @@ USEFUL_ERROR_SHARE = 0.02
 
 _RANKINGS = ("auroc", "c_index")
 """An uninformed model has their trivial result, whereas it can be far below that of other metrics."""
-PERFECT_SCORES = {"chrf": 100} | dict.fromkeys(
-    (*_RANKINGS, "accuracy", "auprc", "exact_match", "f1", "precision", "recall"), 1
-)
-"""The highest value of each built-in metric of which a higher one is better. The lowest is 0."""
 
 
 @dataclass(frozen=True)
@@ -70,7 +67,7 @@ def review_rounds(played: Sequence[PlayedRound], rounds_left: int) -> QualityAle
         )
     if metric.trivial is None or (rounds_left and _may_be_improving(earlier, latest)):
         return None
-    trivial, is_half_over = _orient(metric.name, metric.trivial), len(played) >= rounds_left
+    trivial, is_half_over = orient(metric.name, metric.trivial), len(played) >= rounds_left
     if latest.best < trivial and (is_half_over or metric.name in _RANKINGS):
         return QualityAlert(cause="model_harmed", **facts)
     if is_half_over and latest.high < trivial + _compute_useful_change(metric.name, metric.trivial):
@@ -91,8 +88,8 @@ class _Point:
 
     @classmethod
     def create(cls, number: int, metric: VoterMetric) -> Self:
-        value = _orient(metric.name, metric.value)
-        low, _, high = sorted(_orient(metric.name, each) for each in (metric.low, metric.value, metric.high))
+        value = orient(metric.name, metric.value)
+        low, _, high = sorted(orient(metric.name, each) for each in (metric.low, metric.value, metric.high))
         best, worst = (value + WIDENING * (end - value) for end in (high, low))
         return cls(number, metric, value, high, best, worst)
 
@@ -120,10 +117,6 @@ def _collect_curve(played: Sequence[PlayedRound]) -> list[_Point]:
 def _may_be_improving(earlier: Sequence[_Point], latest: _Point) -> bool:
     """Return whether a model is the first that was measured, or above the interval of halfway back."""
     return not earlier or latest.value > earlier[(len(earlier) - 1) // 2].high
-
-
-def _orient(name: str, value: float) -> float:
-    return -value if name in ERROR_METRICS else value
 
 
 def _compute_useful_change(name: str, value: float) -> float:

@@ -17,8 +17,11 @@ from contracts.task.tags import MAX_Z_SCORE
 from contracts.validation.estimates import Z_95
 from contracts.validation.pooling import MAX_FACTOR
 from contracts.validation.precision import MAX_WIDTH
+from contracts.validation.ratios import describe_trivial
 from contracts.validation.results import Validation
 from contracts.validation.risks import MAIN_THRESHOLDS, MIN_EVENTS
+from contracts.validation.statistics import MAX_PRIVATE_FACTS
+from contracts.verdict import name_trivial
 
 CONTENT_SECURITY_POLICY = (
     "default-src 'none'; style-src 'unsafe-inline'; form-action 'none'; frame-ancestors 'none'"
@@ -44,6 +47,8 @@ _METRICS = {
     "prevalence": "Prevalence",
     "recall": "Recall",
     "rmse": "RMSE",
+    "rouge_l": "ROUGE-L",
+    "supported_numbers": "Numbers found in the reference or the prompt",
     "truncated": "Reached the token limit",
     "valid_json": "Valid JSON",
 }
@@ -85,6 +90,7 @@ class Study:
             vars(self),
             data=data,
             has_columns=bool(data.columns),
+            trivial_answer=self._describe_trivial(),
             has_risks=predicts_risk(data),
             label_shares=get_label_shares(data),
             settings=self._list_settings(),
@@ -98,6 +104,15 @@ class Study:
             sites=Forest.from_sites(self.validation),
             subgroups=Forest.from_subgroups(self.validation),
         )
+
+    def _describe_trivial(self) -> str | None:
+        """Say what the baselines are the results of."""
+        if (comparison := (overall := self.validation.overall).comparison) is None:
+            return None
+        if comparison.metric == "f1" and not overall.is_micro_f1:
+            return "finding nothing"
+        is_loss = comparison.metric == "loss_nats"
+        return name_trivial(comparison.metric) if is_loss else describe_trivial(self.spec.data)
 
     def _list_settings(self) -> dict[str, str]:
         """Return the settings that define the training, under the spec's own keys."""
@@ -204,6 +219,7 @@ def _load_template() -> Template:
         METRICS=_METRICS,
         MIN_EVENTS=MIN_EVENTS,
         MAX_FACTOR=MAX_FACTOR,
+        MAX_PRIVATE_FACTS=MAX_PRIVATE_FACTS,
         MAX_WIDTH=MAX_WIDTH,
         MAX_Z_SCORE=MAX_Z_SCORE,
     )

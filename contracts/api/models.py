@@ -8,6 +8,7 @@ from contracts.api.base import Name, ResponseModel
 from contracts.api.nodes import PrivacySpentResponse
 from contracts.api.rounds import VoterMetric
 from contracts.api.status import Privacy
+from contracts.verdict import TrivialVerdict, name_trivial
 
 _Count = Annotated[int, Field(ge=0, lt=1 << 53)]
 _Loss = Annotated[float, Field(allow_inf_nan=False)] | None
@@ -72,16 +73,34 @@ class MetricResponse(ResponseModel):
     is_disputed: bool = False
 
 
+class TrivialComparison(ResponseModel):
+    """A `metric` of the trivial answer, such as always the most frequent label, and how a model compares.
+
+    The `verdict` is `better` only if the model's whole 95% interval is. For a loss, `trivial` is the base
+    model's.
+    """
+
+    metric: str
+    trivial: float
+    verdict: TrivialVerdict
+
+    def describe(self) -> str:
+        """Return the verdict as a sentence."""
+        rival = name_trivial(self.metric)
+        return f"The model is {self.verdict} than {rival}, whose {self.metric} is {self.trivial:.3f}."
+
+
 class ValidationSummaryResponse(ResponseModel):
     """A model's main metric on the test patients of the `nodes` that have validated it.
 
-    `metric` is null if the patients or events are too few.
+    `metric` is null if the patients or events are too few, and `comparison` if no trivial result is known.
     """
 
     nodes: tuple[str, ...]
     sites: int
     patients: int
     metric: MetricResponse | None
+    comparison: TrivialComparison | None = None
 
 
 class NetworkResponse(ResponseModel):

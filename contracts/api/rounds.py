@@ -19,10 +19,9 @@ from contracts.api.base import AddressText, ResponseModel
 from contracts.api.ledger import FaultResponse, PointsResponse
 from contracts.digests import Digest
 from contracts.protocol.phase import Phase
+from contracts.verdict import ERROR_METRICS, TrivialVerdict, judge, name_trivial
 
 StandingName = Literal["unscored", "refused", "accepted", "broken", "undecided"]
-ERROR_METRICS = ("brier", "loss_nats", "mae", "mard", "mse", "rmse")
-"""The metrics of which a lower value is better."""
 _PHASES = {phase.label: phase for phase in Phase}
 
 PhaseByLabel = Annotated[
@@ -144,6 +143,13 @@ class VoterMetric(MetricValue):
     trivial: FiniteFloat | None = Field(None, exclude_if=lambda value: value is None)
     has_noise: bool = Field(False, exclude_if=not_)
 
+    @property
+    def verdict(self) -> TrivialVerdict | None:
+        """How the model compares with the trivial answer, if that is known."""
+        if self.trivial is None:
+            return None
+        return judge(self.name, self.value, self.low, self.high, self.trivial)
+
     def with_initial(self, initial: "VoterMetric | None") -> "VoterMetric":
         """Return a copy with the initial adapter's result, if there is one of the same metric."""
         if initial is None or initial.name != self.name:
@@ -175,7 +181,10 @@ class VoterMetric(MetricValue):
         is_hidden = self.has_noise and self.name not in ERROR_METRICS and self.high - self.low > 0.9
         text = f"{self.name} {'?' if is_hidden else f'{self.value:.3f}'} [{self.low:.3f}, {self.high:.3f}]"
         text += " with noise" if self.has_noise else ""
-        return text if self.trivial is None else f"{text} (trivial {self.trivial:.3f})"
+        text += "" if self.trivial is None else f" (trivial {self.trivial:.3f})"
+        if self.verdict in (None, "better"):
+            return text
+        return f"{text}, {self.verdict} than {name_trivial(self.name)}"
 
 
 class RoundResponse(ResponseModel):

@@ -541,8 +541,9 @@ def list_metrics(data: Data) -> tuple[str, ...]:
         return ("auroc",) if predicts_risk(data) else ("accuracy", "loss_nats")
     if get_json_schema(data) is not None:
         return (*EXTRACTION_METRICS, "truncated", "loss_nats")
-    label_sets = ("f1",) if isinstance(data, ChatData) and data.multi_label else ()
-    return (*label_sets, *data.tags.metrics, "loss_nats")
+    if isinstance(data, ChatData) and data.multi_label:
+        return ("f1", "chrf", "exact_match", "truncated", "loss_nats")
+    return (*data.tags.metrics, "loss_nats")
 
 
 def get_label_shares(data: Data) -> tuple[float, ...] | None:

@@ -20,6 +20,7 @@ class Tags:
         learns_free_text: It is trained to write text from the records, and so may repeat it.
         is_tabular: The model is an MLP or linear, on z-scores, one-hot categories and missing indicators.
         has_censoring: The target is a duration, and `data.event` says whether the event ended it.
+        has_history: The inputs include the target's past, so the trivial answer is its last value.
         stores_deltas: With the method `full`, an adapter holds differences from the base model.
         freezes_base_model: The method `full` trains only a new head.
         peft_task_type: The `task_type` with which PEFT loads an adapter.
@@ -32,6 +33,7 @@ class Tags:
     learns_free_text: bool = False
     is_tabular: bool = False
     has_censoring: bool = False
+    has_history: bool = False
     stores_deltas: bool = False
     freezes_base_model: bool = False
     peft_task_type: str | None = None
@@ -53,12 +55,12 @@ BUILTIN_TAGS: Mapping[str, Tags] = {
         _CAUSAL_LM,
         record_format="conversation",
         learns_free_text=True,
-        metrics=("chrf", "exact_match", "truncated"),
+        metrics=("chrf", "rouge_l", "exact_match", "truncated"),
     ),
     "choices": replace(_CAUSAL_LM, record_format="labelled-text"),
     "text": replace(_CAUSAL_LM, record_format="note", learns_free_text=True),
     "embedding-classification": Tags(freezes_base_model=True),
-    "forecasting": replace(_SMALL_MLP, metrics=("mse", "mae")),
+    "forecasting": replace(_SMALL_MLP, has_history=True, metrics=("mse", "mae")),
     "image-classification": Tags(),
     "tabular-classification": _TABULAR,
     "tabular-regression": replace(_TABULAR, metrics=("mse", "mae")),

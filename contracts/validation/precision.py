@@ -13,9 +13,11 @@ from contracts.task import TaskSpec
 from contracts.task.data import TEST_SHARES, Data, get_expected_shares, list_metrics, predicts_risk
 from contracts.validation.estimates import Z_95
 from contracts.validation.statistics import (
-    MAX_GENERATED,
+    MAX_PRIVATE_FACTS,
     CohortStatistics,
     compute_noise_stds,
+    count_completions,
+    is_micro_average,
     list_risk_edges,
 )
 
@@ -211,7 +213,10 @@ def _estimate_width(data: Data, metric: str, patients: float, hospitals: int, no
         # An event is compared with those still at risk: half of all if follow-up ends evenly, or else more.
         size *= min(1, max(0.5, share / _sum_hazards(data)))
     if data.tags.learns_free_text and metric != "loss_nats":
-        size = min(size, MAX_GENERATED * max(1, hospitals))
+        size = min(size, count_completions(data) * max(1, hospitals))
+    if is_micro_average(data, metric):
+        # With one fact per record, the sums are that much smaller beside their noise.
+        noise *= MAX_PRIVATE_FACTS**2
     score = _SCORES.get(metric, _Score())
     return 2 * Z_95 * math.sqrt(score.variance / size + noise * (score.limit**2 + score.mean**2) / size**2)
 

@@ -5,15 +5,29 @@ from collections.abc import Collection, Mapping
 
 import numpy as np
 
-from contracts.task.data import EXTRACTION_METRICS, Data, list_metrics
+from contracts.task.data import EXTRACTION_METRICS, Data, list_metrics, predicts_risk
 from contracts.validation.estimates import Z_95, Estimate
-from contracts.validation.statistics import CohortStatistics, MetricSums, TrivialSums
+from contracts.validation.statistics import (
+    SUPPORTED_NUMBERS,
+    CohortStatistics,
+    MetricSums,
+    TrivialSums,
+    counts_facts,
+)
+from contracts.verdict import orient
 
 MAX_RATIO = 100
 """Stands for infinity, which JSON lacks, in the range of a ratio or a slope."""
 _CHANCE = {"auroc": 0.5, "c_index": 0.5}
-_LIMITS = dict.fromkeys((*_CHANCE, "accuracy", "truncated", *EXTRACTION_METRICS), 1) | {"chrf": 100}
-_RANKS = {"c_index": -3, "accuracy": -3, "f1": -3, "mse": -2, "valid_json": -2, "chrf": -1, "loss_nats": 1}
+_SHARES = (*_CHANCE, "accuracy", "rouge_l", SUPPORTED_NUMBERS, "truncated", *EXTRACTION_METRICS)
+_LIMITS = dict.fromkeys(_SHARES, 1) | {"chrf": 100}
+_RANKS = dict.fromkeys(("c_index", "accuracy", "f1"), -4) | {
+    "mse": -3,
+    "valid_json": -3,
+    "chrf": -2,
+    "rouge_l": -1,
+    "loss_nats": 1,
+}
 """Sorts the metrics by importance. Others have the rank 0."""
 _MAX_CLIPPED_MEAN = 0.75
 """Of the limit at which sites clip a target. With a mean beyond it, too many are clipped for a variance."""
@@ -22,7 +36,7 @@ _MAX_CLIPPED_MEAN = 0.75
 def get_round_metric(data: Data) -> str:
     """Return the sum that follows a task from round to round, and that has a trivial result.
 
-    It is the main one, except for free text. No constant completion gives chrF a meaning, so that has the
+    It is the main one, except for free text. Sites cannot share a constant completion, so that has the
     loss, and the base model's as its trivial result.
     """
     main, *_ = list_metrics(data)
@@ -32,8 +46,23 @@ def get_round_metric(data: Data) -> str:
 def get_fixed_trivial(data: Data) -> float | None:
     """Return the trivial result of `get_round_metric` if it depends on no record."""
     name = get_round_metric(data)
-    # A tagger's F1 covers only the records that have or get an entity.
+    # A tagger's only constant answer is to find nothing.
     return 0.0 if name == "f1" and not data.tags.learns_free_text else _CHANCE.get(name)
+
+
+def describe_trivial(data: Data) -> str:
+    """Say what a task's trivial answer is."""
+    if data.tags.has_history:
+        return "repeating the last value"
+    if data.tags.has_censoring or predicts_risk(data):
+        answer = "the same risk for everyone"
+    elif data.labels:
+        answer = "the most frequent label"
+    elif data.tags.learns_free_text:
+        answer = "the most frequent facts or labels" if counts_facts(data) else "the most typical reference"
+    else:
+        answer = "finding nothing" if counts_facts(data) else "the average"
+    return f"the best constant answer ({answer})"
 
 
 def divide_sums(
@@ -64,6 +93,18 @@ def compute_baselines(
     if data and (fixed := get_fixed_trivial(data)) is not None:
         found[get_round_metric(data)] = fixed
     return {name: value for name in metrics if (value := found.get(name)) is not None}
+
+
+def compute_baseline_margins(cohort: CohortStatistics) -> dict[str, float]:
+    """Return by how much the noise on each trivial result widens the worse side of its metric's interval."""
+    margins = {}
+    for name, sums in cohort.metrics.items():
+        if sums.trivial and sums.trivial.numerator_variance:
+            found = (_divide(name, sums, cohort.design_effect, for_round) for for_round in (False, True))
+            ends = [min(orient(name, each.low), orient(name, each.high)) for each in found if each]
+            if len(ends) == 2:
+                margins[name_result(name)] = max(0.0, ends[0] - ends[1])
+    return margins
 
 
 def name_result(name: str) -> str:
@@ -109,7 +150,7 @@ def _divide(name: str, sums: MetricSums, design_effect: float, for_round: bool) 
     # The variance of a count follows from the ratio under test, as in Wilson's interval, so it is never 0.
     if limit == 1:
         # Hanley and McNeil's variance of an AUROC is at most half that of a proportion of the rarer label.
-        weight = design_effect * size / (2 if name == "auroc" else 1)
+        weight = design_effect * (sums.weight_squares or size) / (2 if name == "auroc" else 1)
         linear, quadratic = linear + weight, quadratic - weight
     elif name == "oe_ratio":
         linear += design_effect * size

@@ -8,6 +8,7 @@ from typing import Self
 from pydantic import Field, model_validator
 
 from contracts.api.base import ResponseModel
+from contracts.api.models import TrivialComparison
 from contracts.api.statistics import DatasetStatistics, Exclusion
 from contracts.digests import Digest
 from contracts.sanitize import sanitize_line
@@ -16,14 +17,22 @@ from contracts.task.data import Data
 from contracts.validation.estimates import Estimate
 from contracts.validation.pooling import Dispute, Pool, choose_main_metric, pool_subgroups
 from contracts.validation.precision import find_imprecise_metrics, plan_test_patients
-from contracts.validation.ratios import MAX_RATIO, compute_baselines, divide_sums, name_result
+from contracts.validation.ratios import (
+    MAX_RATIO,
+    compute_baseline_margins,
+    compute_baselines,
+    divide_sums,
+    name_result,
+)
 from contracts.validation.risks import RiskCurves, RiskTable
 from contracts.validation.statistics import (
     MAX_LOG_ODDS,
     Absence,
     CohortStatistics,
     NetworkValidation,
+    counts_facts,
 )
+from contracts.verdict import judge, orient
 
 VALIDATION_FILE = "validation.json"
 """Holds a `Validation` in the folder of a run, or of a download from a hub."""
@@ -48,7 +57,10 @@ class CohortResult(ResponseModel):
     `metrics` is empty if the patients or events are too few. `baselines` are the metrics of the trivial
     prediction, such as the prevalence, the most frequent label or the mean. Only risks have `events` and
     `curves`. Those of networks, hospitals and subgroups have no `roc` and few other points, because more
-    would give their risk bins away.
+    would give their risk bins away. `baseline_margins` allow for the noise on `baselines` in a comparison.
+
+    If it `is_micro_f1`, F1, precision and recall count the facts of all records. Before 0.4.0, they were
+    means over the records.
 
     A `dispute` is `left out` if the result lacks a network's report, which most others contradict. It is
     `unresolved` if the result rests on a report that the others contradict, but no majority tells who is
@@ -60,6 +72,8 @@ class CohortResult(ResponseModel):
     metrics: dict[str, Estimate]
     events: int | None = None
     baselines: dict[str, float] = Field(default_factory=dict)
+    baseline_margins: dict[str, float] = Field(default_factory=dict, exclude_if=not_)
+    is_micro_f1: bool = Field(False, exclude_if=not_)
     curves: RiskCurves | None = None
     dispute: Dispute | None = Field(None, exclude_if=not_)
 
@@ -80,8 +94,17 @@ class CohortResult(ResponseModel):
         table = RiskTable.from_statistics(cohort)
         if "auroc" in withheld or not cohort.risks:
             metrics = divide_sums(cohort, withheld)
-            baselines = compute_baselines(cohort, metrics, data)
-            return cls(patients=patients, records=records, metrics=metrics, baselines=baselines)
+            if data and counts_facts(data) and "f1" not in metrics:
+                # Valid JSON would take its place, in which a model that finds nothing excels.
+                metrics = {name: each for name, each in metrics.items() if name == "loss_nats"}
+            return cls(
+                patients=patients,
+                records=records,
+                metrics=metrics,
+                baselines=compute_baselines(cohort, metrics, data),
+                baseline_margins=compute_baseline_margins(cohort),
+                is_micro_f1="f1" in metrics and cohort.metrics["f1"].weight_squares is not None,
+            )
         # Leaving out what the noise hides would select the lucky draws.
         ranges = _RISK_RANGES if cohort.noise_variance else {}
         metrics = {name: Estimate.from_range(*each) for name, each in ranges.items()}
@@ -98,6 +121,18 @@ class CohortResult(ResponseModel):
             events=round(table.events),
             baselines=table.compute_baselines(),
             curves=table.compute_curves(is_coarse=is_part),
+        )
+
+    @property
+    def comparison(self) -> TrivialComparison | None:
+        """The verdict on the first metric that has a baseline."""
+        if (name := next((each for each in self.metrics if each in self.baselines), None)) is None:
+            return None
+        own, trivial = self.metrics[name], self.baselines[name]
+        shift = orient(name, self.baseline_margins.get(name, 0))
+        verdict = judge(name, own.value, own.low - shift, own.high - shift, trivial)
+        return TrivialComparison(
+            metric=name, trivial=trivial, verdict="not clearly better" if own.is_undetermined else verdict
         )
 
     def with_verdict(self, pool: Pool) -> Self:
@@ -270,7 +305,11 @@ class Validation(ResponseModel):
         )
 
     def __str__(self) -> str:
-        metrics = list(self.overall.metrics)[:_MAX_PRINTED_METRICS]
+        metrics = [
+            name
+            for index, name in enumerate(self.overall.metrics)
+            if index < _MAX_PRINTED_METRICS or (name in self.overall.baselines and not self.overall.curves)
+        ]
         rows, mark = [["", "test patients", *map(sanitize_line, metrics)]], "~" if self.has_noise else ""
         for name, result in self._list_cohorts():
             values = (
@@ -296,6 +335,8 @@ class Validation(ResponseModel):
             yield from ((sanitize_line(f"{column}: {group}"), each) for group, each in groups.items())
 
     def _list_notes(self, metrics: Collection[str]) -> Iterator[str]:
+        if (comparison := self.overall.comparison) and comparison.verdict != "better":
+            yield sanitize_line(comparison.describe())
         yield f"{self.sites} hospital(s), of which {self.external_sites} only validate; 95% intervals"
         if each := self.influence:
             network, with_it = (

@@ -16,15 +16,21 @@ from pydantic import BaseModel, ConfigDict, Field, model_validator
 from contracts.api.base import Name, StrictInteger
 from contracts.api.statistics import DatasetStatistics
 from contracts.digests import Digest
-from contracts.task.data import Data, get_label_shares, predicts_risk
+from contracts.task.data import Data, get_label_shares, list_metrics, predicts_risk
 
 MAX_LOG_ODDS = 16.0
 MAX_RISK_BINS = 200
 LOG_ODDS_DECIMALS = 2
 MAX_GENERATED = 32
-"""The records of a site for which a language model writes a completion."""
+"""The records of a site for which a language model writes free text."""
+MAX_EXTRACTED = 128
+"""Likewise for facts, which many records lack, and which are short."""
+MAX_PRIVATE_FACTS = 2
+"""In a private micro average, a record weighs at most as much as this many facts. The noise grows with it."""
 MAX_JSON_FIELDS, JSON_FIELD_PATTERN = 100, r"[^\x00-\x1f]{1,80}"
 """The fields of a JSON completion that get three metrics of their own, such as `dose.f1`."""
+SUPPORTED_NUMBERS = "supported_numbers"
+"""The share of the numbers in free completions that their references or prompts contain."""
 _MAX_METRICS, _MAX_TRIVIAL_PREDICTIONS = 20 + 3 * MAX_JSON_FIELDS, 1000
 _PRIVATE_EDGES = (-6, -4, -3, -2.2, -1.5, -0.9, -0.3, 0.3, 0.9, 1.5, 2.2, 3, 4, 6)
 """In log odds, around the task's public prevalence. The outer bins also take what lies beyond them."""
@@ -90,6 +96,9 @@ class MetricSums(_Report):
 
     `squares` sums the squared terms of the numerator. The variances are those of the added noise, and
     `covariance` is that between the noise on the numerator and on the denominator.
+
+    Only a micro average, whose denominator counts facts, has `weight_squares`. It sums the squared terms of
+    the denominator, and is 0 under privacy, where none exceeds 1.
     """
 
     numerator: _Sum
@@ -99,12 +108,16 @@ class MetricSums(_Report):
     denominator_variance: _Variance = 0.0
     covariance: _Variance = Field(0.0, exclude_if=not_)
     trivial: TrivialSums | None = Field(None, exclude_if=not_)
+    weight_squares: _Variance | None = Field(None, exclude_if=lambda value: value is None)
 
     @classmethod
     def total(cls, parts: Sequence[Self]) -> "MetricSums":
         """Add up the sums of different patients."""
-        trivial = TrivialSums.total([each.trivial for each in parts])
-        return cls.model_construct(None, trivial=trivial, **_sum_fields(parts, "trivial"))
+        # The F1 that a hub has stored before 0.4.0 is a mean over records, and does not add to one of facts.
+        micro = [each for each in parts if each.weight_squares is not None]
+        sums = _sum_fields(micro, "trivial") if micro else _sum_fields(parts, "trivial", "weight_squares")
+        trivial = TrivialSums.total([each.trivial for each in micro or parts])
+        return cls.model_construct(None, trivial=trivial, **sums)
 
 
 class CohortStatistics(_Report):
@@ -195,6 +208,33 @@ class NetworkValidation(_Report):
     cohort: DatasetStatistics | None = None
 
 
+def counts_facts(data: Data) -> bool:
+    """Return whether a task's main metric is the micro F1 of JSON values, labels or entities."""
+    return list_metrics(data)[0] == "f1"
+
+
+def writes_facts(data: Data) -> bool:
+    """Return whether a language model must complete records for that F1."""
+    return data.tags.learns_free_text and counts_facts(data)
+
+
+def count_round_completions(data: Data) -> int:
+    """Return the number of records that a language model completes for a round's metric."""
+    return MAX_EXTRACTED if writes_facts(data) else 0
+
+
+def count_completions(data: Data) -> int:
+    """Return the number of a site's records that a language model completes for a validation."""
+    return MAX_EXTRACTED if counts_facts(data) else MAX_GENERATED
+
+
+def is_micro_average(data: Data, name: str) -> bool:
+    """Return whether a metric weighs each record by its facts, or by the numbers in its completion."""
+    if counts_facts(data):
+        return name.rpartition(".")[2] in ("f1", "precision", "recall")
+    return data.tags.learns_free_text and name == SUPPORTED_NUMBERS
+
+
 def list_risk_edges(data: Data) -> Sequence[float]:
     """Return the edges of a private task's fixed risk bins, in log odds."""
     if not (shares := get_label_shares(data)):
@@ -240,8 +280,8 @@ def _merge(bins: Sequence[RiskBin]) -> RiskBin:
     )
 
 
-def _sum_fields(parts: Sequence[_Report], skipped: str) -> dict[str, Any]:
-    names = type(parts[0]).model_fields.keys() - {skipped}
+def _sum_fields(parts: Sequence[_Report], *skipped: str) -> dict[str, Any]:
+    names = type(parts[0]).model_fields.keys() - set(skipped)
     return {name: math.fsum(getattr(each, name) for each in parts) for name in names}
 
 

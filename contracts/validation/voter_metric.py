@@ -8,7 +8,7 @@ from contracts.task.data import Data
 from contracts.validation.pooling import Pool
 from contracts.validation.ratios import compute_baselines, divide_sums, get_round_metric
 from contracts.validation.results import CohortResult
-from contracts.validation.statistics import CohortStatistics
+from contracts.validation.statistics import CohortStatistics, writes_facts
 
 
 def compute_voter_metric(data: Data, cohorts: Sequence[CohortStatistics]) -> VoterMetric | None:
@@ -44,6 +44,8 @@ def build_voter_metric(
     else:
         metrics = divide_sums(cohort, for_round=True)
         trivial = compute_baselines(cohort, metrics, data)
+    if writes_facts(data) and "f1" not in metrics:
+        return None
     for name, each in metrics.items():
         interval = each.model_dump(include={"value", "low", "high"})
         return VoterMetric(

@@ -15,6 +15,7 @@ from contracts.task import TaskSpec
 from contracts.task.parent import Parent
 from contracts.task.probes import NO_SCORES_NOTICE
 from contracts.task.training import BUILTIN_TRAINER
+from contracts.validation.statistics import count_round_completions
 from deploy.consortium.consortium import MIN_NETWORKS, Consortium
 from deploy.consortium.in_process import InProcessConsortium, draw_networks
 from deploy.consortium.layout import RunLayout, write_json
@@ -464,7 +465,9 @@ def _add_learning_curve(run: Run, consortium: Consortium, saved: SavedState) -> 
     """Evaluate the base model, the rounds' models and any baselines, and plot the result."""
     earlier = {f"{ROUND_PREFIX}{each.round}": saved.get_model_file(each.round) for each in run.rounds[:-1]}
     print_status("evaluating each round's model on the hospitals' test records")
-    found = run.evaluate(consortium.list_test_files(), compare=earlier, num_generated=0)
+    # The loss of a model that finds no fact falls too.
+    generated = count_round_completions(run.spec.data)
+    found = run.evaluate(consortium.list_test_files(), compare=earlier, num_generated=generated)
     in_order = {name: found.models[name] for name in (BASE, *earlier, FEDERATED)} | found.models
     notes = tuple(each for each in found.notes if not each.startswith(UNFINISHED_WARNING))
     curve = found.model_copy(update={"models": in_order, "notes": notes}).select(

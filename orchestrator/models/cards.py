@@ -86,7 +86,8 @@ def _validation(card: ModelCardResponse) -> str:
     if (metric := summary.metric) is None:
         return f"Too few patients or events for a metric: {cohort}."
     interval = f"95 % interval {metric.low:.3f} to {metric.high:.3f}"
-    return f"{metric.name} {mark}{metric.value:.3f} ({interval}), {cohort}."
+    verdict = f" **{summary.comparison.describe()}**" if summary.comparison else ""
+    return f"{metric.name} {mark}{metric.value:.3f} ({interval}), {cohort}.{verdict}"
 
 
 def _privacy(card: ModelCardResponse) -> str:

@@ -137,6 +137,7 @@ def _summarize(result: Validation) -> ValidationSummaryResponse:
         sites=result.sites,
         patients=result.overall.patients,
         metric=next(metrics, None),
+        comparison=result.overall.comparison,
     )
 
 

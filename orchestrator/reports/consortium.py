@@ -4,7 +4,7 @@ from functools import cached_property
 
 from collegium.common.web.errors import NotFoundError
 from contracts.api.lifecycle import EXPECTED_CAUSES, DetailedWait, TaskStatus
-from contracts.api.models import MetricResponse
+from contracts.api.models import MetricResponse, ValidationSummaryResponse
 from contracts.api.nodes import NetworkStatusResponse, NodeResponse
 from contracts.api.rounds import RoundResponse
 from contracts.api.tasks import TaskResponse
@@ -135,15 +135,16 @@ class ConsortiumView:
         return {each.task: build_round_response(self.unit, each, {}, self.now_unix_s) for each in states}
 
     @cached_property
-    def validated_metrics(self) -> dict[int, MetricResponse]:
-        """The main metric of each task's latest model, if that is validated, keyed by task number."""
+    def latest_validations(self) -> dict[int, ValidationSummaryResponse]:
+        """The validation of each task's latest model, if it has one, keyed by task number."""
         latest = {number: each.parent_digest for number, each in self.tasks.items() if not each.forged_round}
         found = self.unit[ValidationRepository].load_validation_summaries(list(latest))
-        return {
-            task: each.metric
-            for (task, model), each in found.items()
-            if each.metric and model == latest[task]
-        }
+        return {task: each for (task, model), each in found.items() if model == latest[task]}
+
+    @cached_property
+    def validated_metrics(self) -> dict[int, MetricResponse]:
+        """The main metric of each of `latest_validations`."""
+        return {task: each.metric for task, each in self.latest_validations.items() if each.metric}
 
     def requested_networks(self, task: TaskResponse) -> list[NodeResponse]:
         """Return the admitted networks that were asked to approve a task, or that approved it anyway."""

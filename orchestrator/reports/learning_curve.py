@@ -7,8 +7,8 @@ from typing import Literal
 
 from contracts.api.rounds import MetricValue, VoterMetric
 from contracts.protocol.improvement import RoundImprovement
-from contracts.quality import PERFECT_SCORES
 from contracts.task import TaskSpec
+from contracts.verdict import PERFECT_SCORES, TrivialVerdict
 from orchestrator.chain.projection.state import TaskState
 from orchestrator.database import UnitOfWork
 from orchestrator.rounds.aggregates import AggregateRepository
@@ -39,6 +39,7 @@ class LearningCurve:
         points: At least one, in order.
         trivial: The result of the best constant prediction, if it is known.
         has_noise: Whether the points carry privacy noise, which their intervals cover.
+        verdict: How the last point compares with `trivial`.
         rejected: The rounds that have no point because they left the model unchanged.
     """
 
@@ -47,6 +48,7 @@ class LearningCurve:
     points: Sequence[CurvePoint]
     trivial: float | None = None
     has_noise: bool = False
+    verdict: TrivialVerdict | None = None
     rejected: Sequence[int] = ()
 
     @property
@@ -95,7 +97,9 @@ def build_metric_curve(metrics: Mapping[int, VoterMetric]) -> LearningCurve:
         for number, each in sorted(values.items())
     ]
     trivial = None if latest.trivial is None else convert(latest.trivial)
-    return LearningCurve("perplexity" if is_loss else name, latest.source, points, trivial, latest.has_noise)
+    return LearningCurve(
+        "perplexity" if is_loss else name, latest.source, points, trivial, latest.has_noise, latest.verdict
+    )
 
 
 def _accumulate(played: Sequence[RoundImprovement]) -> Iterator[CurvePoint]:

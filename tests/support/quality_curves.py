@@ -15,8 +15,9 @@ from typing import Literal, get_args
 import numpy as np
 
 from contracts.api.alerts import QualityAlert
-from contracts.api.rounds import ERROR_METRICS, VoterMetric
+from contracts.api.rounds import VoterMetric
 from contracts.quality import PlayedRound, review_rounds
+from contracts.verdict import ERROR_METRICS
 
 Fault = Literal["none", "swapped", "collapsed", "stuck"]
 PATIENTS = (30, 120, 500, 2_000)

@@ -48,6 +48,7 @@ from tier_local.learning.data.mapping import SiteMapping, TomlSource
 from tier_local.learning.data.records import InvalidRecordError, Message, sample_evenly
 from tier_local.learning.data.row_files import RowFile
 from tier_local.learning.data.tables import DataSource, open_tables
+from tier_local.learning.evaluation import card
 from tier_local.learning.evaluation.calibration import Calibration, fit_calibration
 from tier_local.learning.evaluation.evaluator import Evaluator, Metric
 from tier_local.learning.evaluation.resamples import Resamples
@@ -526,7 +527,9 @@ class Run:
         make_output_folder(Path(out))
         if hospital is not None:
             Path(out).chmod(0o700)
+        results = self._describe_results(adapter or self.default_adapter)
         kind.export(self.spec, tensors, options, Path(out))
+        card.add_results(Path(out), results)
         return Path(out)
 
     def report(self, file: str | Path, *, notes: Sequence[str] = ()) -> Path:
@@ -603,6 +606,18 @@ class Run:
     @cached_property
     def _model(self) -> TaskModel[Any]:
         return self._kind.load_model(self.spec, ComputeOptions())
+
+    def _describe_results(self, adapter: str) -> str | None:
+        """Return what is known about a model's quality, for its card."""
+        if (self.folder / COMPARISON_FILE).exists() and self._contents.owner:
+            return card.describe_comparison(self.read_comparison(), adapter)
+        if adapter != FEDERATED:
+            return None
+        if (validation := self.validation) and (text := card.describe_validation(validation)):
+            return text
+        digest = file_digest(self._adapter_file(adapter))
+        metrics = (each.voter_metric for each in self.rounds if each.model_digest == digest)
+        return card.describe_voter_metric(next(filter(None, metrics), None))
 
     def _find_calibration(self, adapter: str, with_recalibration: bool) -> Calibration | None:
         if not with_recalibration or adapter not in self.adapters:

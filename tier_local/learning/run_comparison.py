@@ -10,11 +10,19 @@ from typing import Any, Self
 from contracts.sanitize import sanitize_line
 from contracts.task import TaskSpec
 from contracts.task.defaults import get_setting, list_differing_keys
+from contracts.verdict import TrivialVerdict
 from tier_local.common.errors import InvalidInputError
 from tier_local.common.files import DEFAULT_CACHE
 from tier_local.learning.data.tables import DataSource
 from tier_local.learning.evaluation.resamples import Resamples
-from tier_local.learning.evaluation.results import BASE, LOSS, CompletionSample, Evaluation, MetricResult
+from tier_local.learning.evaluation.results import (
+    BASE,
+    LOSS,
+    CompletionSample,
+    Evaluation,
+    MetricResult,
+    TrivialAnswer,
+)
 from tier_local.learning.run import Run
 
 _COMPUTED_KEYS = {"manifest", "initial_adapter_digest", "name", "purpose"}
@@ -164,14 +172,30 @@ def _combine(runs: Sequence[_EvaluatedRun]) -> Evaluation:
         for own in zip(*(each.samples for each in evaluations), strict=False)
         if all(each.reference == own[0].reference for each in own)
     ]
+    trivial, warnings = _combine_verdicts(runs)
     own_notes = (f"{each.name}: {note}" for each in runs for note in each.evaluation.notes)
     changes = {
         "reference": first.name,
+        "trivial": trivial,
         "samples": tuple(samples),
         "relaxed_rules": tuple(f"{each.name}: {rule}" for each in runs for rule in each.run.relaxed_rules),
-        "notes": (*own_notes, *_list_caveats(runs), *_describe_settings(runs)),
+        "notes": (*warnings, *own_notes, *_list_caveats(runs), *_describe_settings(runs)),
     }
     return first.evaluation.model_copy(update=combined | changes)
+
+
+def _combine_verdicts(runs: Sequence[_EvaluatedRun]) -> tuple[TrivialAnswer | None, list[str]]:
+    """Return the first run's trivial answer with all verdicts on it, and warnings on runs with another."""
+    first, verdicts, warnings = runs[0].evaluation.trivial, dict[str, TrivialVerdict](), list[str]()
+    for each in runs:
+        if (own := each.evaluation.trivial) is None:
+            continue
+        renamed = {each.names[model]: verdict for model, verdict in own.verdicts.items()}
+        if first and (own.metric, own.metrics[own.metric]) == (first.metric, first.metrics[first.metric]):
+            verdicts |= renamed
+        else:
+            warnings += own.model_copy(update={"verdicts": renamed}).list_warnings(renamed)
+    return first and first.model_copy(update={"verdicts": verdicts}), warnings
 
 
 def _list_caveats(runs: Sequence[_EvaluatedRun]) -> Iterator[str]:

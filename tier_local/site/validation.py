@@ -18,24 +18,30 @@ from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.data import Data, is_builtin_kind, predicts_risk
 from contracts.task.privacy import DifferentialPrivacy
-from contracts.validation.ratios import get_fixed_trivial, get_round_metric
+from contracts.validation.ratios import get_fixed_trivial, get_limit, get_round_metric
 from contracts.validation.risks import RiskTable
 from contracts.validation.statistics import (
     LOG_ODDS_DECIMALS,
-    MAX_GENERATED,
     MAX_LOG_ODDS,
+    MAX_PRIVATE_FACTS,
     CohortStatistics,
     MetricSums,
     RiskBin,
     TrivialSums,
     ValidationStatistics,
     compute_noise_stds,
+    count_completions,
+    count_round_completions,
+    counts_facts,
+    is_micro_average,
     list_risk_edges,
     merge_bins,
+    writes_facts,
 )
 from tier_local.learning.data.records import Record
 from tier_local.learning.data.subgroups import assign_subgroups
 from tier_local.learning.kinds.base import AnyKind, TaskKind
+from tier_local.learning.kinds.facts import FactSlots, find_best_constant, find_constants, name_weight
 from tier_local.learning.training.scoring import MAX_LOSS_NATS
 from tier_local.learning.training.task_model import (
     LOG_ODDS,
@@ -57,8 +63,6 @@ MAX_RECORDS_PER_PATIENT = 8
 _BIN_GROWTH = 0.15
 """A bin's size relative to the records beyond it. The extreme risks matter most, and get the finest bins."""
 _MAX_SCORE = 1e30
-_MAX_ROUND_COMPLETIONS = 128
-"""More than a validation's `MAX_GENERATED`, because one network's sum must stand out from its noise."""
 _TRIVIAL_SHARE = 1 / 3
 """The trivial result's share of a round's release. It about minimizes the noise on the model's advantage."""
 
@@ -72,12 +76,14 @@ class ScoredRecord:
         label: The index of its label, or of its stratum.
         groups: Its subgroup, by column.
         scores: The model's results. None of them is NaN.
+        record: The record itself, for the facts of its completion.
     """
 
     patient: bytes
     label: int
     groups: Mapping[str, str]
     scores: Scores
+    record: Record | None = None
 
     @property
     def has_event(self) -> bool:
@@ -94,11 +100,11 @@ def score_records(
     adapter: Tensors,
     dataset: SiteDataset,
     progress: ProgressCallback,
-    generated: int = MAX_GENERATED,
+    generated: int | None = None,
 ) -> Cohort:
     """Run a model on some records of every patient. It gets no label offsets, as in the shared export.
 
-    A language model completes only the first `generated` records.
+    A language model completes only the first `generated` records, by default `count_completions`.
     """
 
     def identify(record: Record) -> bytes:
@@ -115,9 +121,10 @@ def score_records(
         if taken[patient] <= limit:
             chosen.append(index)
     examples = [dataset.examples[index] for index in chosen]
+    generated = count_completions(spec.data) if generated is None else generated
     results = score_examples(spec.data, learner, adapter, examples, progress, generated)
     return [
-        ScoredRecord(identify(record), record.stratum, assign_subgroups(spec.data, record), scores)
+        ScoredRecord(identify(record), record.stratum, assign_subgroups(spec.data, record), scores, record)
         for record, scores in zip((records[index] for index in chosen), results, strict=True)
         if LOG_ODDS in scores or not predicts_risk(spec.data)
     ]
@@ -147,12 +154,6 @@ def score_examples(
     return [{**each, TRIVIAL: other[LOSS]} for each, other in zip(results, base, strict=True)]
 
 
-def count_round_completions(data: Data) -> int:
-    """Return the number of records that a language model completes for a round's metric."""
-    is_needed = data.tags.learns_free_text and get_round_metric(data) != LOSS
-    return _MAX_ROUND_COMPLETIONS if is_needed else 0
-
-
 def measure_privately(
     spec: TaskSpec,
     kind: AnyKind,
@@ -175,7 +176,9 @@ def summarize_round(kind: AnyKind, cohort: Cohort, noise_multiplier: float) -> C
     """Sum only `get_round_metric`, with Gaussian noise.
 
     A score u, in units of its limit, is released as (u, 1 - u, √8 u (1 - u)), whose norm is at most 1. These
-    sums give the numerator, the denominator and the squares.
+    sums give the numerator, the denominator and the squares. A micro average multiplies them by a weight of
+    at most 1. Its trivial result is that of finding nothing, because the best constant's would take most of
+    the budget.
     """
     data, name = kind.data, get_round_metric(kind.data)
     limit = _list_bounded_scores(kind).get(name, MAX_LOSS_NATS if name == LOSS else 1.0)
@@ -184,6 +187,8 @@ def summarize_round(kind: AnyKind, cohort: Cohort, noise_multiplier: float) -> C
         exact = _sum_pairs(own)
     elif data.tags.has_censoring:
         exact = kind.sum_scores(name, [each.scores for each in own], limit)
+    elif is_micro_average(data, name):
+        exact = _sum_micro(name, own, MAX_PRIVATE_FACTS)
     else:
         # The norm holds for a mean, which a plugin's `sum_scores` need not be.
         exact = TaskKind.sum_scores(kind, name, [each.scores for each in own], limit)
@@ -205,7 +210,8 @@ def summarize_round(kind: AnyKind, cohort: Cohort, noise_multiplier: float) -> C
         numerator_variance=(std * limit) ** 2,
         denominator_variance=2 * std**2,
         covariance=std**2 * limit,
-        trivial=trivial,
+        trivial=TrivialSums(numerators=(0,)) if writes_facts(data) else trivial,
+        weight_squares=exact.weight_squares,
     )
     return CohortStatistics(metrics={name: _round_sums(sums)})
 
@@ -219,9 +225,12 @@ def summarize_in_groups(kind: AnyKind, test: Cohort, min_patients: int) -> Valid
     }
 
     def sum_scores(name: str, own: Cohort, is_total: bool) -> MetricSums:
-        sums = kind.sum_scores(name, [each.scores for each in own], _MAX_SCORE)
+        sums = _sum_scores(kind, name, own, _MAX_SCORE)
         if is_total and name == get_round_metric(kind.data):
             trivial = _sum_trivial(kind.data, own, _MAX_SCORE, min_patients)
+            if writes_facts(kind.data):
+                best = find_best_constant(_list_references(kind, test))
+                trivial = TrivialSums(numerators=(best.f1 * sums.denominator,))
             sums = sums.model_copy(update={"trivial": trivial})
         return _round_sums(sums)
 
@@ -272,6 +281,46 @@ def summarize_privately(kind: AnyKind, test: Cohort, settings: DifferentialPriva
 
 def _list_bounded_scores(kind: AnyKind) -> dict[str, float]:
     return {name: limit for name, limit in kind.list_scores().items() if math.isfinite(limit)}
+
+
+def _sum_scores(
+    kind: AnyKind, name: str, cohort: Cohort, limit: float, max_weight: float | None = None
+) -> MetricSums:
+    if is_micro_average(kind.data, name):
+        return _sum_micro(name, cohort, max_weight)
+    return kind.sum_scores(name, [each.scores for each in cohort], limit)
+
+
+def _sum_micro(name: str, cohort: Cohort, max_weight: float | None) -> MetricSums:
+    """Sum shares by their weights. With `max_weight`, a record adds at most 1 to either sum."""
+    weights = [max(0, each.scores.get(name_weight(name), 1)) for each in cohort]
+    if max_weight:
+        weights = [min(1, each / max_weight) for each in weights]
+    shares = (min(max(0, each.scores[name]), 1) for each in cohort)
+    return MetricSums(
+        numerator=math.fsum(share * weight for share, weight in zip(shares, weights, strict=True)),
+        denominator=math.fsum(weights),
+        squares=0,
+        weight_squares=0 if max_weight else math.fsum(each**2 for each in weights),
+    )
+
+
+def _list_references(kind: AnyKind, cohort: Cohort) -> list[FactSlots]:
+    """Return the facts of all records that got a completion. Those without any have no F1 to tell by."""
+    return [kind.list_facts(each.record) for each in _select_scored(cohort, "exact_match") if each.record]
+
+
+def _release_best_constant(kind: AnyKind, cohort: Cohort, size: float, std: float) -> TrivialSums:
+    """Release the best constant answer's F1 as a numerator over `size`, the model's exact denominator.
+
+    For an answer with the sums N and W, that is N × min(1, size ÷ W). So a model that always gives this
+    answer gets no more. A patient who takes another's place moves it by at most 2, and so also the maximum
+    over all answers. It takes the share of the proportions' squares, which no interval needs.
+    """
+    constants = find_constants(_list_references(kind, cohort), MAX_PRIVATE_FACTS)
+    exact = max(each.f1 * min(size, each.size) for each in constants)
+    std *= 2 / math.sqrt(sum(get_limit(name) == 1 for name in _list_bounded_scores(kind)))
+    return TrivialSums(numerators=(_add_noise(exact, std),), numerator_variance=std**2)
 
 
 def _select_scored(cohort: Cohort, name: str) -> Cohort:
@@ -359,13 +408,15 @@ def _sum_with_noise(kind: AnyKind, cohort: Cohort, std: float, is_total: bool = 
         own = _select_scored(cohort, name)
         is_main = is_total and name == get_round_metric(data)
         trivial = _sum_trivial(data, own, limit) if is_main else None
-        exact = kind.sum_scores(name, [each.scores for each in own], limit)
+        exact = _sum_scores(kind, name, own, limit, MAX_PRIVATE_FACTS)
         numerator, size = _add_noise(exact.numerator, std * limit), _add_noise(exact.denominator, std)
         if trivial:
             squares = _derive_squares(name, exact, numerator, limit, std)
             trivial = _add_trivial_noise(data, trivial, limit, std, (exact.denominator, size))
         else:
-            squares = _add_noise(exact.squares, std * limit**2)
+            squares = 0 if get_limit(name) == 1 else _add_noise(exact.squares, std * limit**2)
+        if is_main and writes_facts(data):
+            trivial = _release_best_constant(kind, cohort, exact.denominator, std)
         noisy = MetricSums(
             numerator=numerator,
             denominator=size,
@@ -373,6 +424,7 @@ def _sum_with_noise(kind: AnyKind, cohort: Cohort, std: float, is_total: bool = 
             numerator_variance=(std * limit) ** 2,
             denominator_variance=std**2,
             trivial=trivial,
+            weight_squares=exact.weight_squares,
         )
         metrics[name] = _round_sums(noisy)
     patients = round(_add_noise(len(cohort), std))
@@ -401,7 +453,11 @@ def _derive_squares(name: str, exact: MetricSums, noisy_numerator: float, limit:
 
 def _sum_trivial(data: Data, cohort: Cohort, limit: float, min_patients: int = 1) -> TrivialSums | None:
     """Sum the trivial predictions' scores. Whether there are any depends only on the task."""
-    if get_fixed_trivial(data) is not None or not (data.labels or is_builtin_kind(data.kind)):
+    if (
+        get_fixed_trivial(data) is not None
+        or counts_facts(data)
+        or not (data.labels or is_builtin_kind(data.kind))
+    ):
         return None
     if data.labels:
         return TrivialSums(numerators=_count_labels(cohort, len(data.labels), min_patients))
@@ -452,7 +508,7 @@ def _add_trivial_noise(
 
 def _round_sums(sums: MetricSums) -> MetricSums:
     """Drop the digits that would only serve as a fingerprint."""
-    fields = {name: _round(value, 5) for name, value in sums if name != "trivial"}
+    fields = {name: _round(value, 5) for name, value in sums if name != "trivial" and value is not None}
     if trivial := sums.trivial:
         # One more, because a variance is a difference of them.
         numerators = tuple(_round(each, 6) for each in trivial.numerators)

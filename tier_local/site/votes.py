@@ -15,6 +15,7 @@ from contracts.task.data import get_strata, predicts_risk
 from contracts.task.label_shares import LABEL_SHARES, MIN_SHARE
 from contracts.task.probes import Probes
 from contracts.validation.risks import RiskTable
+from contracts.validation.statistics import count_round_completions
 from contracts.validation.voter_metric import build_voter_metric
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.records import InvalidRecordError, RecordReader
@@ -33,7 +34,6 @@ from tier_local.site.records import SiteDataset
 from tier_local.site.results import NoisyVote
 from tier_local.site.validation import (
     ScoredRecord,
-    count_round_completions,
     measure_privately,
     score_examples,
     summarize_in_groups,
@@ -165,7 +165,7 @@ def compute_probe_metric(
     examples = [probes.examples[at] for at in order]
     results = score_examples(data, model.learner, adapter, examples, progress, count_round_completions(data))
     cohort = [
-        ScoredRecord(at.to_bytes(4), probes.records[at].stratum, {}, scores)
+        ScoredRecord(at.to_bytes(4), probes.records[at].stratum, {}, scores, probes.records[at])
         for at, scores in zip(order, results, strict=True)
     ]
     return build_voter_metric(data, summarize_in_groups(model.kind, cohort, 1).test, "probes")

@@ -36,6 +36,6 @@ def test_every_command_of_the_document_works(tmp_path: Path) -> None:
     assert len(re.findall(comparison, output)) == 1
     assert (tmp_path / "results.png").is_file()
     assert (tmp_path / "predictions.csv").read_bytes().startswith(b"patient,prediction\nP200,")
-    assert "majority baseline: accuracy 1.000" in output
+    assert "no better than the best constant answer" in output
     assert (tmp_path / "my-trained-model" / "model.safetensors").is_file()
     assert (tmp_path / "my-adapter" / "adapter_model.safetensors").is_file()

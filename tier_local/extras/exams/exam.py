@@ -3,7 +3,7 @@
 Shapes: N questions.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -84,6 +84,10 @@ class MedicalExam(CausalLm):
     def metrics(self, outputs: NDArray[Any], targets: NDArray[Any]) -> Mapping[str, float]:
         """Return the accuracy of each way."""
         return dict(zip(self.proportions, (outputs == targets[:, None]).mean(axis=0), strict=True))
+
+    def list_trivial_outputs(self, test: EncodedDataset[Example], inference: Inference) -> Sequence[Any]:
+        """Return the most frequent option."""
+        return [np.full_like(inference.outputs, np.bincount(inference.targets).argmax())]
 
     def _encode_for_leaderboard(self, record: Record) -> Example:
         prompt = format_leaderboard_prompt(record)

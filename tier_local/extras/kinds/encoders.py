@@ -33,10 +33,11 @@ from tier_local.learning.data.disclosure import list_shared
 from tier_local.learning.data.records import InvalidRecordError, Record
 from tier_local.learning.kinds.base import ExportOptions, Inspection
 from tier_local.learning.kinds.export_check import ExportMismatchError
+from tier_local.learning.kinds.facts import score_facts
 from tier_local.learning.kinds.features import TOKEN_BINS, fit_max_tokens
 from tier_local.learning.kinds.fields import FieldLayout
 from tier_local.learning.kinds.layers import PROBABILITIES, HiddenSizes, Mlp, save_onnx
-from tier_local.learning.kinds.metrics import compute_entity_metrics
+from tier_local.learning.kinds.metrics import compute_entity_metrics, count_entities
 from tier_local.learning.kinds.module import (
     IGNORE_INDEX,
     ArrayExample,
@@ -303,17 +304,14 @@ class TokenClassification(_FineTuned[TagOptions]):
         return compute_entity_metrics(outputs.argmax(dim=2), targets, self.options.tags)
 
     def list_scores(self) -> Mapping[str, float]:
-        """Add F1, which a validation averages over the records that have or get any entity."""
+        """Add the F1 of the entities."""
         return {"f1": 1.0, **super().list_scores()}
 
     def score(self, outputs: Tensor, example: ArrayExample) -> Scores:
-        """Return the F1 of one record's entities."""
+        """Return the F1 of one record's entities, if it has or gets any, with its weight."""
         targets = torch.tensor(example.target)[None]
         predicted = outputs[None, : targets.shape[1]].argmax(dim=2).where(targets >= 0, targets)
-        # F1 is symmetric, but undefined if the second has no entity.
-        pairs = (predicted, targets), (targets, predicted)
-        one, other = (compute_entity_metrics(*each, self.options.tags)["f1"] for each in pairs)
-        return {"f1": float(np.fmax(one, other))}
+        return {"f1": np.nan} | score_facts(*count_entities(predicted, targets, self.options.tags))
 
     def fill_target(self, fields: Fields) -> Fields:
         """Give every word the first tag."""

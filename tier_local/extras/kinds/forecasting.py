@@ -29,13 +29,20 @@ from tier_local.learning.data.dictionary import CellReader
 from tier_local.learning.data.disclosure import find_contribution_limit
 from tier_local.learning.data.records import InvalidRecordError
 from tier_local.learning.data.row_files import RowFile
-from tier_local.learning.kinds.base import ExportOptions
+from tier_local.learning.kinds.base import EncodedDataset, ExportOptions, Inference
 from tier_local.learning.kinds.features import Bins, Scale, round_to_two_digits
 from tier_local.learning.kinds.fields import FieldLayout
 from tier_local.learning.kinds.layers import HiddenSizes, Mlp, Standardize, save_onnx
 from tier_local.learning.kinds.metrics import compute_regression_metrics, list_error_limits, score_errors
 from tier_local.learning.kinds.model_card import escape_markdown
-from tier_local.learning.kinds.module import ArrayExample, DraftDefaults, Fields, ModuleKind, parse_options
+from tier_local.learning.kinds.module import (
+    ArrayExample,
+    DraftDefaults,
+    Fields,
+    ModuleKind,
+    collate,
+    parse_options,
+)
 from tier_local.learning.training.task_model import TRIVIAL, Scores
 
 _Array = NDArray[np.float64]
@@ -190,6 +197,10 @@ class Forecasting(ModuleKind[ForecastingOptions]):
     def metrics(self, outputs: Tensor, targets: Tensor) -> Mapping[str, float]:
         """Return RMSE, MAE and MARD over all windows."""
         return compute_regression_metrics(outputs, targets)
+
+    def list_trivial_outputs(self, test: EncodedDataset[ArrayExample], inference: Inference) -> list[Tensor]:
+        """Return each window's last value."""
+        return [collate([each.inputs[:, -1, -1] for each in test.examples])]
 
     def list_scores(self) -> Mapping[str, float]:
         """Add the squared and the absolute error."""

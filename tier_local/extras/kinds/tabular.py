@@ -39,7 +39,7 @@ from tier_local.learning.data.cells import parse_category, parse_number
 from tier_local.learning.data.dictionary import CellReader
 from tier_local.learning.data.disclosure import MIN_PATIENTS
 from tier_local.learning.data.records import InvalidRecordError
-from tier_local.learning.kinds.base import ExportOptions
+from tier_local.learning.kinds.base import EncodedDataset, ExportOptions, Inference
 from tier_local.learning.kinds.export_check import ExportMismatchError, reloading, require_same_outputs
 from tier_local.learning.kinds.features import UNUSUAL_BINS, Bins, Scale, choose_bins
 from tier_local.learning.kinds.layers import (
@@ -383,6 +383,13 @@ class TabularRegression(Tabular[RegressionOptions]):
     def metrics(self, outputs: Tensor, targets: Tensor) -> Mapping[str, float]:
         """Return RMSE, MAE and MARD."""
         return compute_regression_metrics(outputs, targets)
+
+    def list_trivial_outputs(self, test: EncodedDataset[ArrayExample], inference: Inference) -> list[Tensor]:
+        """Return the targets' mean, which has the lowest RMSE, and their median, which has the lowest MAE."""
+        targets = inference.targets
+        return [
+            torch.full_like(inference.outputs, float(each)) for each in (targets.mean(), targets.median())
+        ]
 
     def list_scores(self) -> Mapping[str, float]:
         """Add the squared and the absolute error."""

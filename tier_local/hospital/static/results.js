@@ -7,7 +7,8 @@ const MODELS = { base: "Before training", alone: "Trained here alone", shared: "
 // Each metric's name, and 1 if higher is better, -1 if lower is.
 const METRICS = {
   loss_nats: ["Loss", -1], accuracy: ["Accuracy", 1], f1: ["F1", 1], precision: ["Precision", 1], recall: ["Recall", 1],
-  chrf: ["chrF", 1], exact_match: ["Exact match", 1], valid_json: ["Valid JSON", 1], auroc: ["AUROC", 1], auprc: ["AUPRC", 1],
+  chrf: ["chrF", 1], rouge_l: ["ROUGE-L", 1], supported_numbers: ["Supported numbers", 1],
+  exact_match: ["Exact match", 1], valid_json: ["Valid JSON", 1], auroc: ["AUROC", 1], auprc: ["AUPRC", 1],
   c_index: ["C-index", 1], brier: ["Brier score", -1], mse: ["Mean squared error", -1], mae: ["Mean absolute error", -1],
   oe_ratio: ["Observed / expected"], calibration_slope: ["Calibration slope"],
 };
@@ -21,6 +22,11 @@ function judge({ difference }, metric) {
   if (!direction || !hasInterval(difference)) return "These records cannot show whether the shared model is better than training alone.";
   if (difference.low <= 0 && difference.high >= 0) return "The shared model and training alone do not differ beyond chance.";
   return `The shared model is ${difference.low * direction > 0 ? "better" : "worse"} than training alone.`;
+}
+
+function judgeTrivial({ description, metric, metrics, verdicts }) {
+  const verdict = `The shared model is ${verdicts.shared} than ${description}: ${nameMetric(metric)} ${metrics[metric].toFixed(3)}.`;
+  return verdicts.shared === "better" ? el("p", verdict) : note("warn", verdict);
 }
 
 // A forest plot: one row for each model, with a dashed line at the value of training alone.
@@ -50,13 +56,15 @@ function compare(result) {
   const metrics = Object.keys(result.models[result.reference]);
   const main = metrics.find((metric) => result.models[result.reference][metric].value !== null);
   const rows = metrics.map((metric) => [nameMetric(metric), ...Object.values(result.models).map(({ [metric]: each }) =>
-    [format(each), each.difference && el("small", `Δ ${format(each.difference)}`)])]);
+    [format(each), each.difference && el("small", `Δ ${format(each.difference)}`)]),
+    result.trivial?.metrics[metric]?.toFixed(3) ?? "–"]);
   const list = (texts) => texts.length > 0 && el("ul.plain.muted", texts.map((text) => el("li", `${capitalize(text)}.`)));
   return [
+    result.trivial && judgeTrivial(result.trivial),
     main && [el("p.lead", judge(result.models.shared[main], main)), plot(result, main)],
     list([...result.notes, ...result.relaxed_rules.map((rule) => `relaxed: ${rule}`)]),
     fold("All metrics, and their differences (Δ) from training alone",
-      table("Comparison", ["Metric", ...Object.keys(result.models).map((model) => MODELS[model])], rows),
+      table("Comparison", ["Metric", ...Object.keys(result.models).map((model) => MODELS[model]), "Trivial answer"], rows),
       list(Object.entries(result.calibrations).map((entry) => entry.join(": ")))),
   ];
 }

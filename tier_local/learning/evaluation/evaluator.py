@@ -19,7 +19,7 @@ from tier_local.common.devices import select_device
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.records import Record, sample_evenly
 from tier_local.learning.evaluation.calibration import Calibration
-from tier_local.learning.evaluation.intervals import PatientBootstrap
+from tier_local.learning.evaluation.intervals import MIN_PATIENTS, PatientBootstrap
 from tier_local.learning.evaluation.resamples import ResampledMetric, Resamples
 from tier_local.learning.evaluation.results import (
     BASE,
@@ -29,6 +29,7 @@ from tier_local.learning.evaluation.results import (
     MetricResult,
     StratumCount,
 )
+from tier_local.learning.evaluation.trivial import compare_with_trivial, score_trivial
 from tier_local.learning.kinds.base import AnyKind, Inference
 from tier_local.learning.training.label_offsets import with_offsets
 from tier_local.learning.training.saved_adapter import SavedAdapter
@@ -128,6 +129,11 @@ class Evaluator:
             proportions = self._kind.proportions if self._intervals else ()
             on_resamples(Resamples(self._test.records, metrics, proportions))
         labels, records = self._kind.data.labels or (), len(self._strata_N)
+        models = {name: dict(self._summarize(each, scores[reference])) for name, each in scores.items()}
+        trivial = score_trivial(self._kind, self._test, base.inference)
+        if labels:
+            trivial[LOSS] = self._compute_label_entropy()
+        too_few = {name for name, each in base.metrics.items() if each.bootstrap.patients < MIN_PATIENTS}
         return Evaluation(
             task_digest=self._spec.digest,
             records=records,
@@ -138,7 +144,8 @@ class Evaluator:
             prevalence=self._prevalence,
             calibrations={name: text for name in scores if (text := self._describe_calibration(name))},
             reference=reference,
-            models={name: dict(self._summarize(each, scores[reference])) for name, each in scores.items()},
+            models=models,
+            trivial=compare_with_trivial(self._kind.data, trivial, models, too_few),
             strata={
                 name: tuple(self._count_correct(each.inference.predicted_labels))
                 for name, each in scores.items()
@@ -220,6 +227,13 @@ class Evaluator:
     def _compute_loss(self, inference: Inference, rows: _Indices) -> dict[str, float]:
         losses, cells = inference.losses_nats[self._counted[rows]], self._cells_N[self._counted[rows]]
         return {LOSS: float(np.average(losses, weights=1 / np.bincount(cells)[cells]))}
+
+    def _compute_label_entropy(self) -> float:
+        """Return the lowest loss that the same probabilities for every record can have."""
+        cells = self._cells_N[self._counted]
+        weights = np.bincount(self._strata_N[self._counted], 1 / np.bincount(cells)[cells])
+        shares = weights[weights > 0] / weights.sum()
+        return float(shares @ np.log(1 / shares))
 
     def _summarize(self, scores: _Scores, reference: _Scores) -> Iterator[tuple[str, MetricResult]]:
         for name, metric in scores.metrics.items():

@@ -2,7 +2,7 @@
 
 import math
 from base64 import b64encode
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Sequence
 from html import escape
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
@@ -11,6 +11,7 @@ from pydantic import BaseModel, ConfigDict, field_validator
 
 from contracts.digests import Digest
 from contracts.sanitize import sanitize_text
+from contracts.verdict import TrivialVerdict
 from tier_local.common.errors import InvalidInputError
 
 if TYPE_CHECKING:
@@ -92,6 +93,35 @@ class StratumCount(_Result):
     correct: int
 
 
+class TrivialAnswer(_Result):
+    """The best answer that ignores the patient, on the same records as the models.
+
+    Attributes:
+        name: Its name in tables and plots, such as `constant`. It is `base` if only a loss is known.
+        description: What it answers.
+        metrics: Its value of each metric that has a better and a worse direction.
+        metric: The one by which the models are judged.
+        verdicts: By trained model: `better` if its whole interval is, `not clearly better`, or `no better`.
+    """
+
+    name: str
+    description: str
+    metrics: dict[str, float]
+    metric: str
+    verdicts: dict[str, TrivialVerdict]
+
+    def describe(self, models: Sequence[str]) -> str:
+        """Return a sentence on models that have the same verdict."""
+        subject = f"{', '.join(models)} {'are' if models[1:] else 'is'} {self.verdicts[models[0]]}"
+        return f"{subject} than {self.description}, whose {self.metric} is {self.metrics[self.metric]:.3f}"
+
+    def list_warnings(self, models: Collection[str]) -> Iterator[str]:
+        """Yield sentences on those of the models that are not shown to be better."""
+        for verdict in ("no better", "not clearly better"):
+            if names := [name for name in models if self.verdicts.get(name) == verdict]:
+                yield self.describe(names)
+
+
 class Evaluation(_Result):
     """Several models' metrics on one test set. It prints as a table; a notebook also shows its plot.
 
@@ -107,6 +137,7 @@ class Evaluation(_Result):
         calibrations: How a model's risks were changed, if they were recalibrated or replaced.
         reference: The model from which differences are measured.
         models: By model and then by metric: `value`, `low`, `high`, and `difference` with the same three.
+        trivial: The best constant answer, and whether each model beats it. None in results before 0.4.0.
         strata: In a classification task, each model's correct predictions by label.
         samples: Some records with each model's completion, if requested.
         adapter_digests: The digest of each model's file.
@@ -125,6 +156,7 @@ class Evaluation(_Result):
     calibrations: dict[str, str] = {}
     reference: str
     models: dict[str, dict[str, MetricResult]]
+    trivial: TrivialAnswer | None = None
     strata: dict[str, tuple[StratumCount, ...]]
     samples: tuple[CompletionSample, ...]
     adapter_digests: dict[str, Digest] = {}
@@ -174,7 +206,7 @@ class Evaluation(_Result):
             if name in (BASE, FEDERATED) or name.startswith(ROUND_PREFIX)
         }
         note = f"{self.records} records that no hospital trained on; bars are 95% confidence intervals"
-        figure = ResultFigure((7, 4.2), [note])
+        figure = ResultFigure((7, 4.2), [*self._list_warnings(), note])
         axes = figure.add_subplot(xmargin=0.12, ymargin=0.1)
         axes.plot(list(curve), [each.value for each in curve.values()], "o-", label=FEDERATED)
         for position, each in enumerate(curve.values()):
@@ -184,7 +216,9 @@ class Evaluation(_Result):
         baselines = {name: each.value for name, each in results.items() if name not in curve}
         for number, (name, value) in enumerate(baselines.items(), 1):
             axes.axhline(value, color=f"C{number}", linestyle="--", label=f"{name} ({value:.3f})")
-        if baselines:
+        if guide := self._find_guide(metric):
+            axes.axhline(guide[1], color="black", linestyle=":", label=f"{guide[0]} ({guide[1]:.3f})")
+        if baselines or guide:
             axes.legend(frameon=False)
         style_axes(axes, f"Test {metric} after each round")
         return figure.finish(file)
@@ -230,6 +264,8 @@ class Evaluation(_Result):
 
     def _find_guide(self, metric: str) -> tuple[str, float] | None:
         """Return the name and the value of what a metric is read against."""
+        if self.trivial and metric in self.trivial.metrics:
+            return self.trivial.name, self.trivial.metrics[metric]
         if metric == "accuracy" and self.majority_baseline is not None:
             return "majority baseline", self.majority_baseline
         if metric == "brier" and self.prevalence is not None:
@@ -245,8 +281,15 @@ class Evaluation(_Result):
                 result = results[metric]
                 difference = "" if result.difference is None else f"{result.difference:+.3f}"
                 yield "" if row else metric, name, f"{result:.3f}", difference
+            if (trivial := self.trivial) and metric in trivial.metrics and trivial.name != BASE:
+                yield "", trivial.name, f"{trivial.metrics[metric]:.3f}", ""
+
+    def _list_warnings(self) -> Iterator[str]:
+        if self.trivial:
+            yield from self.trivial.list_warnings(self.models)
 
     def _list_notes(self) -> Iterator[str]:
+        yield from self._list_warnings()
         if self.patients is None:
             yield f"{self.records:,} records without a patient column; 95% intervals assume one per patient"
         else:
@@ -263,8 +306,10 @@ class Evaluation(_Result):
         if len(self.labels) == 2 and {"auroc", "auprc", "oe_ratio", "f1"}.intersection(self.metrics):
             yield f"the positive label is {self.labels[1]!r}"
         yield from (f"{name}: {text}" for name, text in self.calibrations.items())
+        if self.trivial and self.trivial.name != BASE:
+            yield f"{self.trivial.name}: {self.trivial.description}"
         for metric in self.metrics:
-            if guide := self._find_guide(metric):
+            if (guide := self._find_guide(metric)) and not (self.trivial and metric in self.trivial.metrics):
                 yield f"{guide[0]}: {metric} {guide[1]:.3f}"
         yield from (f"relaxed: {rule}" for rule in self.relaxed_rules)
 

@@ -26,6 +26,7 @@ from tier_local.learning.data.layout import Layout
 from tier_local.learning.data.records import InvalidRecordError, Message, Record
 from tier_local.learning.data.row_files import RowFile
 from tier_local.learning.data.tables import PooledTable
+from tier_local.learning.kinds.facts import FactSlots
 from tier_local.learning.training.scoring import MAX_LOSS_NATS
 from tier_local.learning.training.task_model import LOSS, ExampleT, ModelLoader, ProgressCallback, Scores
 
@@ -407,6 +408,23 @@ class TaskKind(ModelLoader[ExampleT], RecordEncoder[ExampleT]):
     @abstractmethod
     def metrics(self, outputs: Any, targets: Any) -> Mapping[str, float]:
         """Return metrics by name for rows of an `Inference`. Each resample of the patients calls this."""
+
+    def list_trivial_outputs(self, test: EncodedDataset[ExampleT], inference: Inference) -> Sequence[Any]:
+        """Return outputs like those of `inference` that ignore the patient. Each metric takes its best one.
+
+        With labels, they are the logits of the labels' frequencies, and with two also of always the second.
+        """
+        labels = len(self.data.labels or ())
+        if not labels or inference.outputs.shape[1:] != (labels,):
+            return ()
+        counts = np.bincount([each.stratum for each in test.examples], minlength=labels)
+        candidates = [np.log(counts.clip(1e-9)), *([np.array([0.0, 1.0])] if labels == 2 else [])]
+        convert = getattr(inference.outputs, "new_tensor", np.asarray)
+        return [convert(np.tile(each, (len(inference.outputs), 1))) for each in candidates]
+
+    def list_facts(self, record: Record) -> FactSlots:
+        """Return the facts in a record's completion, if the task's main metric is their F1."""
+        return {}
 
     @abstractmethod
     def detect_input_layout(self, file: RowFile, columns: Mapping[str, str]) -> Layout:

@@ -4,8 +4,7 @@ Shapes: N examples, T tokens, C classes.
 """
 
 import math
-from collections.abc import Callable, Sequence
-from functools import lru_cache
+from collections.abc import Sequence
 from statistics import fmean
 
 import numpy as np
@@ -129,42 +128,24 @@ def compute_entity_metrics(predicted_NT: Tensor, targets_NT: Tensor, tags: Seque
         targets_NT: Likewise; negative where a token has no tag.
         tags: In the IOB, IOBES or BILOU scheme. A tag without a prefix is an entity of one word.
     """
+    correct, found, expected = count_entities(predicted_NT, targets_NT, tags)
+    if not expected:
+        return dict.fromkeys(("f1", "precision", "recall"), math.nan)
+    return {
+        "f1": 2 * correct / (found + expected),
+        "precision": correct / max(1, found),
+        "recall": correct / expected,
+    }
+
+
+def count_entities(predicted_NT: Tensor, targets_NT: Tensor, tags: Sequence[str]) -> tuple[int, int, int]:
+    """Return the numbers of correct, found and expected entities; see `compute_entity_metrics`."""
     rows, positions = (targets_NT >= 0).nonzero(as_tuple=True)
     found, expected = (
         _find_entities(rows.tolist(), each[rows, positions].tolist(), tags)
         for each in (predicted_NT, targets_NT)
     )
-    if not expected:
-        return dict.fromkeys(("f1", "precision", "recall"), math.nan)
-    correct = len(found & expected)
-    return {
-        "f1": 2 * correct / (len(found) + len(expected)),
-        "precision": correct / max(1, len(found)),
-        "recall": correct / len(expected),
-    }
-
-
-def compute_text_metrics(
-    completions: Sequence[str], references: Sequence[str], *, are_label_sets: bool
-) -> dict[str, float]:
-    """Return exact match and mean chrF, from 0 to 100 (Popović 2015); for sets of labels also mean F1."""
-    scores: dict[str, Callable[[str, str], float]] = {"exact_match": str.__eq__, "chrf": _compute_chrf}
-    if are_label_sets:
-        scores["f1"] = _compute_set_f1
-    return {name: fmean(map(score, completions, references)) for name, score in scores.items()}
-
-
-# Every resample of a test set scores the same pairs again.
-@lru_cache(maxsize=1 << 16)
-def _compute_chrf(completion: str, reference: str) -> float:
-    from sacrebleu.metrics.chrf import CHRF
-
-    return float(CHRF().sentence_score(completion, [reference]).score)
-
-
-def _compute_set_f1(completion: str, reference: str) -> float:
-    found, expected = ({label.strip() for label in text.split(";")} for text in (completion, reference))
-    return 2 * len(found & expected) / (len(found) + len(expected))
+    return len(found & expected), len(found), len(expected)
 
 
 def _find_entities(rows: list[int], indices: list[int], tags: Sequence[str]) -> set[tuple[int, int, str]]:

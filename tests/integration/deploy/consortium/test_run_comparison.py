@@ -38,6 +38,7 @@ def test_each_run_has_its_own_values_and_a_paired_difference(task: collegium.Tas
     assert (list(found.models), found.reference) == (["base", "slow", "fast"], "slow")
     assert found.models["fast"] == slow.evaluate(TEST, compare={"fast": fast.folder}).models["fast"]
     assert found.models["slow"]["auroc"].difference is None
+    assert list(found.trivial.verdicts) == ["slow", "fast"]
     assert any(note.startswith("training.learning_rate: 0.001 in slow") for note in found.notes)
 
     arguments = ["evaluate", "slow", "fast", str(write_rows(Path("test.jsonl"), TEST)), "--json"]
@@ -73,4 +74,5 @@ def test_language_models_keep_their_instructions_and_limits(task: collegium.Task
     assert told.value == runs[1].evaluate(rows).models["federated"]["loss_nats"].value != plain.value
     assert told.difference.value == pytest.approx(told.value - plain.value)
     assert (short.records, short.difference) == (20, None)
+    assert all(name in found.trivial.verdicts or f"{name} is no" in str(found.notes) for name in edits)
     assert "told: base" in found.models

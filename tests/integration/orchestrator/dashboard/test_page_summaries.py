@@ -264,12 +264,17 @@ def test_a_validated_model_of_any_kind(scenario: Scenario, hub: Hub) -> None:
         (coin, ["model-validated", "model-not-better", "model-risks"], "AUROC 0.500"),
         (rare, ["model-too-few"], "collegium node validate 1 --repeat"),
         (sum_metrics(90, loss_nats=1.5, chrf=0.4), ["model-validated"], "chrF 0.400"),
-        (sum_metrics(90, c_index=0.7, oe_ratio=0), ["model-validated", "model-trivial"], "C-index 0.700"),
+        (sum_metrics(90, c_index=0.7, oe_ratio=0), ["model-validated", "trivial-better"], "C-index 0.700"),
+        (sum_metrics(90, c_index=0.55), ["model-validated", "trivial-not-clearly-better"], "C-index 0.550"),
+        (sum_metrics(90, c_index=0.5), ["model-validated", "trivial-no-better"], "C-index 0.500"),
         (sum_metrics(90, mse=144), ["model-validated"], "RMSE 12.000"),
     ):
         hub.services[ValidationService].record(TASK, AARE, build_report(SPEC.digest, model, each=each))
         hub.assert_get(f"/models/{model}", *summaries, contains=text)
-        assert model in hub.browser().get("/tasks/1/study-report").text
+        assert model in (report := hub.browser().get("/tasks/1/study-report").text)
+        if "trivial-no-better" in summaries:
+            assert "The model is no better than" in report
+            assert "trivial-no-better" in summary_ids(hub.browser().get("/tasks/1"))
     for path in ("/tasks", "/models"):
         assert "12.000" in hub.browser().get(path).text
 

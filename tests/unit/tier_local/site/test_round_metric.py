@@ -13,13 +13,15 @@ from hypothesis import strategies as st
 from scipy.special import expit
 
 from contracts.task.data import ChatData
+from contracts.validation import statistics
 from contracts.validation.ratios import get_round_metric
 from contracts.validation.results import CohortResult
 from contracts.validation.statistics import CohortStatistics, MetricSums, TrivialSums
 from contracts.validation.voter_metric import build_voter_metric, compute_voter_metric
 from tests.unit.tier_local.site.test_validation import build_classifier, build_kind
-from tier_local.learning.data.records import Record
+from tier_local.learning.data.records import Message, Record
 from tier_local.learning.kinds.base import TaskKind
+from tier_local.learning.kinds.facts import score_facts
 from tier_local.site import validation
 from tier_local.site.validation import ScoredRecord, measure_privately, summarize_in_groups, summarize_round
 
@@ -32,6 +34,7 @@ def build_chat(limits, **data):
         data=ChatData(kind="chat", max_tokens=64, **data),
         list_scores=lambda: limits | {"loss_nats": 8.0},
         sum_scores=partial(TaskKind.sum_scores, None),
+        list_facts=lambda record: dict.fromkeys(record.messages[-1].content),
     )
 
 
@@ -57,7 +60,9 @@ def draw_survival(random):
 
 
 def draw_facts(random):
-    return 0, {"f1": random.choice([0, 0.5, 1], p=[0.2, 0.2, 0.6]), "trivial": float(random.random() < 0.4)}
+    expected = random.integers(4)
+    correct = random.binomial(expected, 0.7)
+    return 0, score_facts(correct, expected, expected)
 
 
 def draw_text(random):
@@ -73,7 +78,7 @@ TASKS = {
         draw_survival,
         0.5,
     ),
-    "f1": (partial(build_chat, {"f1": 1.0}, json_schema={"type": "object"}), draw_facts, 0.4),
+    "f1": (partial(build_chat, {"f1": 1.0}, json_schema={"type": "object"}), draw_facts, 0),
     "loss_nats": (partial(build_chat, {"chrf": 100.0}), draw_text, 3),
 }
 
@@ -107,14 +112,14 @@ def draw_extreme(name, random):
 @pytest.mark.parametrize("name", TASKS)
 def test_one_more_patient_stays_within_the_sensitivity(name, is_final, monkeypatch):
     kind, random, norms = TASKS[name][0](), np.random.default_rng(0), []
-    monkeypatch.setattr(validation, "_MAX_ROUND_COMPLETIONS", 5)
+    monkeypatch.setattr(statistics, "MAX_EXTRACTED", 5)
     privacy = SimpleNamespace(unit="patient", vote_noise_multiplier=NOISE, validation_noise_multiplier=NOISE)
     spec = SimpleNamespace(privacy=privacy, data=kind.data)
 
     def score(adapter, examples, _, generate):
         if adapter is None:
             return [{"loss_nats": each.get("trivial", 8)} for each in examples]
-        hidden = ("f1", "trivial") if name == "f1" and not generate else ()
+        hidden = ("f1", "exact_match") if name == "f1" and not generate else ()
         return [{key: each[key] for key in each if key not in hidden} for each in examples]
 
     def release(rows):
@@ -168,7 +173,7 @@ def test_intervals_cover_the_metric_and_its_distance_from_the_trivial_result(nam
         assert np.mean([not each.low <= each.trivial <= each.high for each in results]) >= 0.95
 
 
-@pytest.mark.parametrize("name", ["accuracy", "rmse", "f1", "loss_nats"])
+@pytest.mark.parametrize("name", ["accuracy", "rmse", "loss_nats"])
 def test_the_trivial_prediction_is_not_told_from_the_trivial_result(name, monkeypatch):
     kind, random = TASKS[name][0](), np.random.default_rng(0)
     monkeypatch.setattr(validation, "sample_gaussian", lambda count, std: random.normal(0, std, count))
@@ -195,7 +200,75 @@ def test_a_validation_has_the_same_trivial_result_with_and_without_noise(name):
         summarize_in_groups(kind, cohort, 5),
         validation.summarize_privately(kind, cohort, settings),
     ):
-        assert CohortResult.compute(site.test).baselines[name] == pytest.approx(trivial, rel=0.05)
+        found = CohortResult.compute(site.test).baselines[name]
+        assert found == pytest.approx(trivial, rel=0.05, abs=0.01)
+
+
+def score_letters(completion, reference, patient=0):
+    """Score a record whose facts are letters."""
+    scores = score_facts(len(set(completion) & set(reference)), len(completion), len(reference))
+    record = Record((Message(role="assistant", content=reference),), 0)
+    return ScoredRecord(b"%d" % patient, 0, {}, scores | {"exact_match": 0}, record)
+
+
+def build_extractor():
+    return build_chat(dict.fromkeys(["f1", "exact_match", "truncated"], 1.0), json_schema={"type": "object"})
+
+
+def test_replacing_a_patient_moves_the_best_constant_within_its_share_of_the_budget():
+    kind, random, norms = build_extractor(), np.random.default_rng(0), []
+
+    def draw():
+        texts = ("".join(random.permutation(list("abcdefgh"))[: random.choice([0, 1, 2, 8])]) for _ in "12")
+        return score_letters(*texts)
+
+    def release(cohort):
+        with record_release() as scaled:
+            validation.summarize_privately(kind, cohort, SimpleNamespace(validation_noise_multiplier=1))
+        return np.array(scaled)
+
+    for _ in range(400):
+        others = [draw()] * random.integers(9) + [draw() for _ in range(random.integers(4))]
+        change = release([*others, draw()]) - release([*others, *[draw()] * random.integers(2)])
+        # It follows the two sums of the F1, and has the shares of three squares, of 13 sums in all.
+        norms.append(abs(change[2]) * math.sqrt(13 / 3))
+    assert 0.4 < max(norms) <= 1 + 1e-9
+
+
+@pytest.mark.parametrize("completion", ["", "a", "ab", "abcdef", None])
+def test_no_constant_extraction_is_called_better_than_the_trivial_answer(completion, monkeypatch):
+    kind, random = build_extractor(), np.random.default_rng(0)
+    monkeypatch.setattr(validation, "sample_gaussian", lambda count, std: random.normal(0, std, count))
+    references = random.choice(["", "a", "ab", "ac", "def"], 128)
+    cohort = [
+        score_letters(each if completion is None else completion, each, at)
+        for at, each in enumerate(references)
+    ]
+    exact = CohortResult.compute(summarize_in_groups(kind, cohort, 5).test)
+    assert exact.comparison.verdict == ("better" if completion is None else "no better")
+    found, expected = (sum(map(len, each)) for each in (["a"] * 128, references))
+    best = 2 * sum("a" in each for each in references) / (found + expected)
+    assert exact.baselines["f1"] == pytest.approx(best, rel=1e-4)
+    settings = SimpleNamespace(validation_noise_multiplier=1)
+    sites = [validation.summarize_privately(kind, cohort, settings).test for _ in range(100)]
+    share = np.mean([CohortResult.compute(each).comparison.verdict == "better" for each in sites])
+    assert share > 0.9 if completion is None else share < 0.05
+
+
+def test_an_f1_of_0_3_0_keeps_its_meaning_and_is_not_added_to_one_of_facts():
+    stored = '{"metrics":{"f1":{"numerator":40,"denominator":80,"squares":40,"trivial":{"numerators":[40]}}}}'
+    old = CohortStatistics.model_validate_json(stored)
+    found = CohortResult.compute(CohortStatistics.total([old, old]))
+    assert (found.metrics["f1"].value, found.baselines, found.is_micro_f1) == (0.5, {"f1": 0.5}, False)
+    assert found.comparison.verdict == "no better"
+    new = summarize_in_groups(build_extractor(), [score_letters("", "a", at) for at in range(9)], 5).test
+    found = CohortResult.compute(CohortStatistics.total([old, new]))
+    assert (found.metrics["f1"].value, found.is_micro_f1) == (0, True)
+
+
+def test_valid_json_does_not_become_the_headline_if_few_patients_have_a_fact():
+    kind, cohort = build_extractor(), [score_letters("", "a" * (at < 2), at) for at in range(30)]
+    assert not CohortResult.compute(summarize_in_groups(kind, cohort, 5).test, data=kind.data).metrics
 
 
 @pytest.mark.parametrize(

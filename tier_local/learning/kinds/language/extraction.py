@@ -6,26 +6,26 @@ scores like a missing one.
 """
 
 import json
+import math
 import re
 from collections import Counter, defaultdict, deque
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache, reduce
 from itertools import islice
-from statistics import fmean
 from typing import Any, NoReturn
 from urllib.parse import unquote
 
 import jsonschema_rs
 import rfc8785
 
-from contracts.task.data import EXTRACTION_METRICS
 from contracts.validation.statistics import JSON_FIELD_PATTERN, MAX_JSON_FIELDS
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.cells import parse_cell, parse_text
 from tier_local.learning.data.disclosure import MIN_PATIENTS, Tally
 from tier_local.learning.data.records import InvalidRecordError, load_json
 from tier_local.learning.data.row_files import Struct
+from tier_local.learning.kinds.facts import FactSlots, average_score, find_best_constant, score_facts
 from tier_local.learning.kinds.fields import convert_to_json
 from tier_local.learning.kinds.language.chat_templates import join_reasoning, split_reasoning
 
@@ -154,42 +154,63 @@ class Extraction:
         return list(found.values())
 
     def _score(self, completion: str, reference: str) -> dict[str, float]:
-        """Return one record's `EXTRACTION_METRICS`, and those that are defined for each field.
+        """Return whether a completion is valid and exact, and `score_facts` overall and for each field.
 
-        `dose.precision` needs a dose in the completion, `dose.recall` one in the reference, and `dose.f1`
-        either. So the many records that rightly lack a field do not flatter it.
+        A completion that is no JSON finds nothing.
         """
         texts = _read_output(completion), _read_output(reference)
-        found, expected = (text and json.loads(text, object_hook=_drop_nulls) for text in texts)
-        scores = dict.fromkeys(EXTRACTION_METRICS, 0.0)
-        if texts[0] is not None:
-            scores["valid_json"] = float(self._validator.is_valid(json.loads(texts[0])))
-            # A valid output is right to find no fact where there is none.
-            scores |= _compare(_count_facts(found), _count_facts(expected)) or dict.fromkeys(
-                _FACT_METRICS, scores["valid_json"]
-            )
-            scores["exact_match"] = float(None not in texts and json.dumps(found) == json.dumps(expected))
+        found, expected = map(_load_value, texts)
+        scores = {
+            "valid_json": float(texts[0] is not None and self._validator.is_valid(json.loads(texts[0]))),
+            "exact_match": float(None not in texts and json.dumps(found) == json.dumps(expected)),
+            **_compare(_count_facts(found), _count_facts(expected)),
+        }
         for field, path in self._fields.items():
-            own = _compare(_count_field(found, path), _count_field(expected, path))
-            scores |= {f"{field}.{name}": value for name, value in own.items()}
+            scores |= _compare(_count_field(found, path), _count_field(expected, path), f"{field}.")
         return scores
 
 
-def has_no_facts(reference: str) -> bool:
-    """Return whether a valid completion that finds nothing has an F1 of 1 against a reference, and not 0."""
-    return not _count_facts(json.loads(_read_output(reference) or "null"))
+def parse_facts(completion: str) -> FactSlots:
+    """Return a completion's facts. A slot is a path, in a list with the item and its repetition."""
+    facts: dict[Hashable, Hashable] = {}
+    for path, value in _iter_members(_load_value(_read_output(completion))):
+        if isinstance(value, list):
+            counts = Counter(map(json.dumps, value))
+            facts |= {(path, item, copy): item for item, count in counts.items() for copy in range(count)}
+        else:
+            facts[path,] = json.dumps(value)
+    return facts
+
+
+def build_constant_json(references: Sequence[str]) -> str:
+    """Return the completion with the highest micro F1 against all references."""
+    root: dict[str, Any] = {}
+    facts: Mapping[Any, Any] = find_best_constant(list(map(parse_facts, references))).facts
+    for (path, *in_list), text in facts.items():
+        keys = ("", *path)
+        # Where the references disagree on a member's type, the more frequent one stays.
+        with suppress(AttributeError):
+            parent = reduce(lambda members, name: members.setdefault(name, {}), keys[:-1], root)
+            if in_list:
+                parent.setdefault(keys[-1], []).append(json.loads(text))
+            else:
+                parent.setdefault(keys[-1], json.loads(text))
+    return format_json(root.get(""))
 
 
 def average_scores(scores: Sequence[Mapping[str, float]], names: Iterable[str]) -> dict[str, float]:
-    """Return each named score's mean over the records that have it.
+    """Return each named score's `average_score`.
 
-    A field's metrics are there if a reference fills it, whatever a model writes, so that models compare.
+    A field's metrics are there if a reference fills it, whatever a model writes, so that models compare. The
+    precision of finding nothing is 0.
     """
     means = {}
     for name in names:
-        field, dot, _ = name.rpartition(".")
-        if any((f"{field}.recall" if dot else name) in each for each in scores):
-            means[name] = fmean([each[name] for each in scores if name in each] or [0.0])
+        field, dot, own = name.rpartition(".")
+        is_filled = own in _FACT_METRICS and any(f"{field}{dot}recall" in each for each in scores)
+        if is_filled or not dot:
+            mean = average_score(scores, name)
+            means[name] = 0.0 if is_filled and math.isnan(mean) else mean
     return means
 
 
@@ -281,15 +302,25 @@ def _drop_nulls(members: dict[str, Any]) -> dict[str, Any]:
     return {key: part for key, part in members.items() if part is not None}
 
 
-def _count_facts(value: Any) -> _Facts:
-    def walk(path: tuple[str, ...], value: Any) -> Iterator[tuple[tuple[str, ...], str]]:
-        if isinstance(value, dict):
-            for key, part in value.items():
-                yield from walk((*path, key), part)
-        elif value is not None:
-            yield from ((path, json.dumps(item)) for item in (value if isinstance(value, list) else [value]))
+def _load_value(text: str | None) -> Any:
+    return text and json.loads(text, object_hook=_drop_nulls)
 
-    return Counter(walk((), value))
+
+def _iter_members(value: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], Any]]:
+    """Yield the lists and the single values, each with its path through the objects."""
+    if isinstance(value, dict):
+        for key, part in value.items():
+            yield from _iter_members(part, (*path, key))
+    elif value is not None:
+        yield path, value
+
+
+def _count_facts(value: Any) -> _Facts:
+    return Counter(
+        (path, json.dumps(item))
+        for path, part in _iter_members(value)
+        for item in (part if isinstance(part, list) else [part])
+    )
 
 
 def _count_field(value: Any, path: Sequence[str]) -> _Facts:
@@ -299,10 +330,8 @@ def _count_field(value: Any, path: Sequence[str]) -> _Facts:
     return sum((_count_field(each.get(path[0]), path[1:]) for each in objects), Counter())
 
 
-def _compare(found: _Facts, expected: _Facts) -> dict[str, float]:
-    """Return those of F1, precision and recall that do not divide by zero."""
-    correct, sizes = (found & expected).total(), {"precision": found.total(), "recall": expected.total()}
-    return {name: correct / size for name, size in ({"f1": fmean(sizes.values())} | sizes).items() if size}
+def _compare(found: _Facts, expected: _Facts, prefix: str = "") -> dict[str, float]:
+    return score_facts((found & expected).total(), found.total(), expected.total(), prefix)
 
 
 ANY_JSON = Extraction({})

@@ -27,6 +27,7 @@ from contracts.task.data import (
 )
 from contracts.task.defaults import DraftSettings
 from contracts.task.training import BUILTIN_TRAINER
+from contracts.validation.statistics import SUPPORTED_NUMBERS
 from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.records import InvalidRecordError, Message, Record, RecordReader, sample_evenly
@@ -41,28 +42,25 @@ from tier_local.learning.kinds.base import (
     Inspection,
     TaskKind,
 )
+from tier_local.learning.kinds.facts import FactSlots
 from tier_local.learning.kinds.features import TOKEN_BINS
-from tier_local.learning.kinds.language import generation, public_init
+from tier_local.learning.kinds.language import generation, public_init, text_metrics
 from tier_local.learning.kinds.language.activation_cache import MAX_BYTES
 from tier_local.learning.kinds.language.columns import detect_columns, resolve_roles
 from tier_local.learning.kinds.language.encoding import Encoder, Example
 from tier_local.learning.kinds.language.export import export_model
-from tier_local.learning.kinds.language.extraction import Extraction, average_scores, has_no_facts
-from tier_local.learning.kinds.language.layouts import (
-    NO_LABELS,
-    ConversationLayout,
-    build_synthetic_conversation,
+from tier_local.learning.kinds.language.extraction import (
+    Extraction,
+    average_scores,
+    build_constant_json,
+    parse_facts,
 )
+from tier_local.learning.kinds.language.layouts import ConversationLayout, build_synthetic_conversation
 from tier_local.learning.kinds.language.model import CausalLmModel
 from tier_local.learning.kinds.language.objectives import NextTokenObjective
 from tier_local.learning.kinds.language.sizing import estimate_cached_token_bytes, estimate_step_cost
 from tier_local.learning.kinds.language.suggestions import require_data, suggest_settings
-from tier_local.learning.kinds.metrics import (
-    compute_risk_metrics,
-    compute_text_metrics,
-    decode_logits,
-    score_logits,
-)
+from tier_local.learning.kinds.metrics import compute_risk_metrics, decode_logits, score_logits
 from tier_local.learning.models.auto_class import load_config, resolve_auto_class
 from tier_local.learning.models.float16 import require_no_overflow
 from tier_local.learning.models.language_model import load_model, require_precision
@@ -70,7 +68,7 @@ from tier_local.learning.models.model_size import estimate_weight_bytes, get_con
 from tier_local.learning.models.tokenizer import get_control_tokens, load_tokenizer
 from tier_local.learning.training.adapters import create_initial_adapter
 from tier_local.learning.training.label_prior import Shift
-from tier_local.learning.training.task_model import LOSS, TRIVIAL, ProgressCallback, Scores, ShardedModel
+from tier_local.learning.training.task_model import LOSS, ProgressCallback, Scores, ShardedModel
 
 _TRIAL_VOCABULARY = 1000
 _REFERENCE_FACTOR = 4
@@ -293,7 +291,10 @@ class CausalLm(TaskKind[Example]):
             if self._is_scored(test.examples[index], prompt)
         }
         conversations = [test.records[index].messages for index in prompts]
-        references = [messages[-1].content.strip() for messages in conversations]
+        references = [
+            self._build_reference(messages[-1].content.strip(), prompt)
+            for messages, prompt in zip(conversations, prompts.values(), strict=True)
+        ]
         limits = [self._limit_scored(test.examples[index], prompt) for index, prompt in prompts.items()]
         completions = self._complete(model, adapter, list(prompts.values()), progress, limits)
         return Inference(
@@ -308,18 +309,37 @@ class CausalLm(TaskKind[Example]):
         """Return the accuracy of labels, with the risk metrics for two; or the scores of completions."""
         if isinstance(self.data, ChatData):
             scores = list(map(self._score_completion, outputs, targets))
-            return average_scores(scores, self.list_scores())
+            return average_scores(scores, (name for name in self.list_scores() if name != LOSS))
         risks = compute_risk_metrics(outputs, targets) if outputs.shape[1] == 2 else {}
         return {"accuracy": float((outputs.argmax(axis=1) == targets).mean())} | risks
+
+    def list_trivial_outputs(self, test: EncodedDataset[Example], inference: Inference) -> Sequence[Any]:
+        """Return a chat task's best constant completion for the records that the model has completed."""
+        if not isinstance(self.data, ChatData):
+            return super().list_trivial_outputs(test, inference)
+        references = list(inference.targets)
+        if self._extraction:
+            texts = [build_constant_json(references)] * len(references)
+        elif self.data.multi_label:
+            texts = [text_metrics.build_constant_labels(references)] * len(references)
+        else:
+            texts = text_metrics.choose_constant_texts(references)
+        return [np.array(texts, dtype=object)]
+
+    def list_facts(self, record: Record) -> FactSlots:
+        """Return the JSON values or the labels of a record's last completion."""
+        parse = parse_facts if self._extraction else text_metrics.parse_labels
+        return parse(record.messages[-1].content)
 
     def list_scores(self) -> Mapping[str, float]:
         """Add the scores of a chat model's completions."""
         if not isinstance(self.data, ChatData):
             return super().list_scores()
         limits = {"chrf": 100.0, **super().list_scores()}
-        # Every further sum would add noise to all others, so a private validation leaves the fields out.
-        by_field = dict.fromkeys(self._extraction.field_metrics if self._extraction else (), math.inf)
-        return {name: limits.get(name, 1.0) for name in list_metrics(self.data)} | by_field
+        # Every further sum would add noise to all others, so a private validation leaves these out.
+        further = self._extraction.field_metrics if self._extraction else [SUPPORTED_NUMBERS]
+        exact_only = dict.fromkeys(() if self._has_label_sets else further, math.inf)
+        return {name: limits.get(name, 1.0) for name in list_metrics(self.data)} | exact_only
 
     def score_examples(
         self,
@@ -351,11 +371,8 @@ class CausalLm(TaskKind[Example]):
             )
             for index, completion in zip(batch, completions, strict=True):
                 reference = self.encoder.decode_completion(turns[index][1].tolist())
+                reference = self._build_reference(reference, turns[index][0])
                 scores[index] |= self._score_completion(completion, reference)
-                if self._extraction:
-                    scores[index][TRIVIAL] = float(has_no_facts(reference))
-                elif self.data.multi_label:
-                    scores[index][TRIVIAL] = self._score_completion(NO_LABELS, reference)["f1"]
         return scores
 
     def detect_input_layout(self, file: RowFile, columns: Mapping[str, str]) -> ConversationLayout:
@@ -435,12 +452,22 @@ class CausalLm(TaskKind[Example]):
         may_be_cut = self.data.too_long == "cut" and example.length >= self.data.max_tokens
         return prompt.length < self.data.max_tokens and not may_be_cut
 
+    @property
+    def _has_label_sets(self) -> bool:
+        return isinstance(self.data, ChatData) and self.data.multi_label and not self._extraction
+
+    def _build_reference(self, text: str, prompt: Example) -> text_metrics.Reference:
+        reference = text_metrics.Reference(text)
+        reference.prompt = str(self.tokenizer.decode(prompt.input_ids.tolist(), skip_special_tokens=True))
+        return reference
+
     def _score_completion(self, completion: str, reference: str) -> dict[str, float]:
-        assert isinstance(self.data, ChatData)
         if self._extraction:
             scores = self._extraction.score(completion, reference)
+        elif self._has_label_sets:
+            scores = text_metrics.score_labels(completion, reference)
         else:
-            scores = compute_text_metrics([completion], [reference], are_label_sets=self.data.multi_label)
+            scores = text_metrics.score_text(completion, reference, getattr(reference, "prompt", ""))
         return scores | {"truncated": float(getattr(completion, "is_truncated", False))}
 
     def _limit_scored(self, example: Example, prompt: Example) -> int:

@@ -87,13 +87,20 @@ def check_validation(task: collegium.Task, rows: kind_data.Rows, folder: Path) -
         targets = [row[task.spec.data.target] for row in rows]
         assert overall.baselines[main] == pytest.approx(pstdev(targets), rel=0.01)
     run = collegium.Run.load(built.folder, task.model_cache)
-    exact = run.evaluate(rows, columns=task.columns, intervals=False).models["federated"]
+    evaluation = run.evaluate(rows, columns=task.columns, intervals=False)
+    exact, trivial = evaluation.models["federated"], evaluation.trivial
+    assert trivial.metric == next(iter(found))
+    if trivial.metric == main:
+        assert trivial.metrics[main] == pytest.approx(overall.baselines[main], rel=0.02)
+    run.add_validation(Validation.combine({"north": report}, built.spec))
+    card = (run.export(folder / "export", merged=True) / "README.md").read_text()
+    assert overall.comparison.describe() in card
     shared = found.keys() & exact.keys()
     assert shared - {"loss_nats"} or task.spec.data.kind == "text"
     # An untrained model's risks are extreme or nearly equal, so bins only approximate these ratios.
     for name in (ratios := shared & {"oe_ratio", "calibration_slope"}):
         assert found[name].low <= exact[name].value <= found[name].high, name
-    for name in shared - ratios - {"chrf"}:
+    for name in shared - ratios - {"chrf", "supported_numbers"}:
         assert found[name].value == pytest.approx(exact[name].value, rel=0.02, abs=0.05), name
 
 

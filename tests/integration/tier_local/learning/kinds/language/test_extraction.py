@@ -20,6 +20,8 @@ from tests.support.kind_tasks import run as run_command
 from tests.support.workers import ignore
 from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError
+from tier_local.learning.evaluation import card
+from tier_local.learning.evaluation.evaluator import Evaluator
 from tier_local.learning.kinds import load_kind
 from tier_local.learning.kinds.language import generation
 from tier_local.learning.training.learner import Learner
@@ -273,7 +275,7 @@ def test_any_other_difference_from_the_stock_tokenizer_is_counted(tmp_path: Path
     assert "1 of 13" in warning
 
 
-def test_a_model_that_finds_nothing_has_the_trivial_f1(
+def test_a_model_that_finds_nothing_has_an_f1_of_0_and_every_report_says_so(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rows = build_rows([{"drugs": ["x"] * (at % 4)} for at in range(40)])
@@ -287,8 +289,17 @@ def test_a_model_that_finds_nothing_has_the_trivial_f1(
     private = SimpleNamespace(data=spec.data, privacy=SimpleNamespace(unit="record", vote_noise_multiplier=1))
     sums = validation.measure_privately(private, kind, learner, adapter, dataset, ignore)
     on_probes = compute_probe_metric(SimpleNamespace(kind=kind, learner=learner), adapter, dataset, ignore)
-    for found in (compute_voter_metric(spec.data, [sums]), on_probes):
-        assert (found.name, found.value, found.trivial) == ("f1", 0.25, 0.25)
+    # Always "x" twice finds 50 of the 60 facts, with 80 guesses.
+    for found, trivial in ((compute_voter_metric(spec.data, [sums]), 0), (on_probes, 5 / 7)):
+        assert (found.name, found.value, found.trivial) == ("f1", 0, pytest.approx(trivial, rel=1e-4))
+        assert "no better" in str(found)
+    result = Evaluator(spec, kind, dataset.records).evaluate({"federated": adapter}, num_generated=40)
+    assert (result.metrics[0], result.models["federated"]["f1"].value) == ("f1", 0)
+    assert result.trivial.metrics["f1"] == pytest.approx(5 / 7)
+    assert result.trivial.verdicts == {"federated": "no better"}
+    assert all("federated is no better" in each for each in (str(result), result.to_markdown()))
+    assert "no better" in card.describe_comparison(result, "federated")
+    assert all("no better" in each.get_supxlabel() for each in (result.plot(), result.plot_rounds()))
 
 
 @pytest.mark.slow

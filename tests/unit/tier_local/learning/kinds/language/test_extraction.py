@@ -7,7 +7,12 @@ import pytest
 from contracts.validation.statistics import MAX_JSON_FIELDS
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.records import InvalidRecordError
-from tier_local.learning.kinds.language.extraction import Extraction, average_scores, propose_schema
+from tier_local.learning.kinds.language.extraction import (
+    Extraction,
+    average_scores,
+    build_constant_json,
+    propose_schema,
+)
 
 SCHEMA = {"type": "object", "properties": {"drug": {"type": "string"}, "mg": {"type": "number"}}}
 
@@ -36,8 +41,7 @@ def test_an_item_of_a_list_counts_whole_and_as_often_as_it_occurs() -> None:
 
     assert score('[{"a":1,"b":2},{"a":2,"b":1}]', '[{"a":1,"b":1},{"a":2,"b":2}]') == (0, 0)
     assert score('["x"]', '["x","x"]') == (1, 0.5)
-    assert score("[]", "[]") == (1, 1)
-    assert score("none", "[]") == (0, 0)
+    assert Extraction({}).score("[]", "[]") == {"valid_json": 1, "exact_match": 1}
 
 
 @pytest.mark.parametrize(
@@ -66,11 +70,31 @@ def test_a_completion_that_repeats_a_key_is_rejected() -> None:
         Extraction({}).normalize('{"a":1,"a":2}')
 
 
-def test_records_without_a_field_do_not_raise_its_score() -> None:
+def test_records_without_a_fact_raise_no_score() -> None:
     scores = [Extraction(SCHEMA).score("{}", each) for each in ["{}"] * 9 + ['{"mg":5}']]
-    found = average_scores(scores, ["f1", *Extraction(SCHEMA).field_metrics])
-    assert (found["f1"], found["mg.f1"]) == (0.9, 0)
+    found = average_scores(scores, ["f1", "precision", *Extraction(SCHEMA).field_metrics])
+    assert (found["f1"], found["precision"], found["mg.f1"]) == (0, 0, 0)
     assert "drug.f1" not in found
+
+
+def test_the_facts_of_all_records_count_together() -> None:
+    pairs = [("[1,2,3]", "[1,2,3,4]"), ("[]", "[]"), ("[5]", "[]"), ("broken", "[6]")]
+    found = average_scores([Extraction({}).score(*each) for each in pairs], ["f1", "precision", "recall"])
+    assert found == pytest.approx({"f1": 6 / 9, "precision": 3 / 4, "recall": 3 / 5})
+
+
+@pytest.mark.parametrize(
+    ("references", "constant"),
+    [
+        (['{"a":{"b":"no"}}', '{"a":{"b":"no"}}', '{"a":{"b":"yes"}}'], '{"a":{"b":"no"}}'),
+        (['{"a":["x","x"],"n":1}'] * 5 + ['{"a":["y"],"n":2}'], '{"a":["x","x"],"n":1}'),
+        (["[]", '[{"a":1}]'], '[{"a":1}]'),
+        (["{}", "null"], "null"),
+        (['{"a":1}', '{"a":{"b":1}}', '{"a":[1]}', "5"], '{"a":1}'),
+    ],
+)
+def test_the_best_constant_has_one_value_for_each_field(references: list[str], constant: str) -> None:
+    assert build_constant_json(references) == constant
 
 
 def test_one_patients_many_records_do_not_change_a_proposed_schema() -> None:
@@ -99,7 +123,6 @@ def test_the_fields_of_nested_entities_are_scored() -> None:
     extraction = Extraction({"type": "object", "properties": {"drugs": {"items": SCHEMA}}})
     found = extraction.score('{"drugs":[{"drug":"x","mg":1}]}', '{"drugs":[{"drug":"x","mg":10}]}')
     assert (found["drugs.f1"], found["drugs.drug.f1"], found["drugs.mg.f1"]) == (0, 1, 0)
-    assert extraction.score("null", '{"drugs":[]}')["f1"] == 0
 
 
 def test_a_recursive_schema_has_a_limited_number_of_fields() -> None:
