@@ -329,7 +329,7 @@ def names_patients(path: Path) -> bool:
 def count_stored_units(folder: Path, unit: PrivacyUnit, names: Iterable[str] = RECORD_FILES) -> int:
     """Count a data set's patients or records without parsing a line. Unreadable files count as empty."""
     count = 0
-    for file in map(folder.joinpath, names):
+    for file in filter(Path.exists, map(folder.joinpath, names)):
         with suppress(InvalidInputError):
             scan = _scan_file(file, read_file_version(file))
             count += scan.lines if unit == "record" else scan.patients + scan.unnamed

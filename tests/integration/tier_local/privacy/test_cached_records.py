@@ -124,8 +124,8 @@ def test_only_the_first_step_of_a_round_goes_through_the_records(site: Site) -> 
     for round_number in (1, 2):
         site.run(round_number=round_number)
         assert site.calls == seen[-1]
-    # One scan that counts the lines, one that parses them, and one of each part that counts patients for δ.
-    assert (site.calls["_read"], site.calls["encode_record"]) == (5, 2 * PATIENTS)
+    # One scan that counts the lines, one that parses them, and one that counts the held-out patients for δ.
+    assert (site.calls["_read"], site.calls["encode_record"]) == (3, 2 * PATIENTS)
     assert site.patients == [PATIENTS] * 2 * STEPS
     assert len(select_events(read_rows(site.hospital.state), PrivacyEvent)) == 2 * STEPS
     assert site.count_uses(0) == 2
