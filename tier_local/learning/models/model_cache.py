@@ -7,6 +7,7 @@ Python package, which is added on first use because that needs no network access
 """
 
 import json
+import logging
 import os
 import re
 import secrets
@@ -21,6 +22,7 @@ from contracts.digests import ZERO_DIGEST
 from contracts.task.base_model import (
     BaseModelSpec,
     FolderSource,
+    HubSource,
     NoSource,
     PackageSource,
     Source,
@@ -28,11 +30,19 @@ from contracts.task.base_model import (
 )
 from tier_local.common.errors import InvalidInputError, ModelNotFoundError, as_invalid_input
 from tier_local.learning.models.model_files import compute_model_digest
-from tier_local.learning.models.model_sources import fetch, require_usable, resolve_latest_revision
+from tier_local.learning.models.model_sources import (
+    DownloadError,
+    fetch,
+    find_snapshot,
+    require_usable,
+    resolve_latest_revision,
+)
 
 _SOURCES_FILE = "sources.json"
 _LOCK_FILE = ".lock"
 _MAX_NAME_CHARACTERS = 100
+
+logger = logging.getLogger("collegium.models")
 
 
 class _ReadOnlyCacheError(InvalidInputError):
@@ -80,8 +90,10 @@ def pin_digest(draft: BaseModelSpec, cache: Path) -> BaseModelSpec:
     """Return a draft's base model with its digest, fetching it if needed. Raises as `add` does."""
     if isinstance(draft.source, NoSource) or model_path(draft.digest, cache).is_dir():
         return draft
-    digest = add(draft.source, cache)
-    return draft.model_copy(update={"digest": digest}) if draft.digest == ZERO_DIGEST else draft
+    source, digest = _add_or_use_snapshot(draft.source, cache)
+    if draft.digest != ZERO_DIGEST:
+        return draft
+    return draft.model_copy(update={"source": source, "digest": digest})
 
 
 def add(source: Source, cache: Path, folder: Path | None = None) -> str:
@@ -99,6 +111,38 @@ def add(source: Source, cache: Path, folder: Path | None = None) -> str:
         InvalidInputError: The model cannot be fetched or trained, the cache is not writable, or the source
             already names a different model.
     """
+    return _add_or_use_snapshot(source, cache, folder)[1]
+
+
+def _add_or_use_snapshot(source: Source, cache: Path, folder: Path | None = None) -> tuple[Source, str]:
+    """Add a model, and return the source under which it was added, and its digest.
+
+    A snapshot that the Hub cannot complete may lack files that the digest covers, such as the licence. Others
+    would download a model with another digest, so it becomes a `FolderSource`.
+    """
+    try:
+        return source, _add(source, cache, folder)
+    except DownloadError:
+        if not isinstance(source, HubSource) or (snapshot := find_snapshot(source)) is None:
+            raise
+    own = _name_folder(f"{source.revision[:8]}-{source.name}")
+    digest = _cached_digest(own, cache) or _add(own, cache, snapshot)
+    logger.warning(
+        "without the Hub, nothing shows that the Hugging Face cache has all files of %s, so it is used as "
+        "%s; any other machine needs a copy of %s",
+        source.name,
+        own,
+        model_path(digest, cache),
+    )
+    return own, digest
+
+
+def _name_folder(text: str) -> FolderSource:
+    name = re.sub(r"[^A-Za-z0-9._-]+", "-", text).strip("-._") or "model"
+    return FolderSource(kind="folder", name=name[:_MAX_NAME_CHARACTERS])
+
+
+def _add(source: Source, cache: Path, folder: Path | None) -> str:
     # Check before locking, which fails on a read-only cache.
     if folder is None and (cached_digest := _cached_digest(source, cache)) is not None:
         return cached_digest
@@ -138,16 +182,15 @@ def resolve_source(text: str, cache: Path) -> Source:
         return parse_model_name(text, cache)
     with as_invalid_input(UnsafePathError):
         require_root_only(path, may_be_new=False, recursive=True)
-    name = re.sub(r"[^A-Za-z0-9._-]+", "-", path.resolve().name).strip("-._") or "model"
-    source = FolderSource(kind="folder", name=name[:_MAX_NAME_CHARACTERS])
+    source = _name_folder(path.resolve().name)
     add(source, cache, path)
     return source
 
 
 def fetch_for_draft(text: str, cache: Path) -> tuple[Source, Path]:
     """Return the source and the cache folder of a model for a draft, downloading a Hub model if needed."""
-    source = resolve_source(text, cache)
-    return source, model_path(add(source, cache), cache)
+    source, digest = _add_or_use_snapshot(resolve_source(text, cache), cache)
+    return source, model_path(digest, cache)
 
 
 def add_by_name(text: str, cache: Path) -> str:

@@ -165,12 +165,8 @@ def copy_model(source: Path, target: Path, put: Callable[[Path, Path], object] =
         InvalidInputError: The model is incomplete, or a file is unreadable, a Git LFS pointer or a symlink
             out of the folder.
     """
-    folder = source.resolve()
-    # In the Hugging Face cache, a snapshot's files are symlinks to blobs two levels up.
-    root = folder.parent.parent if folder.parent.name == "snapshots" else folder
     for name in list_model_files(source):
-        file = (source / name).resolve()
-        if not file.is_relative_to(root):
+        if not _belongs_to_model(file := (source / name).resolve(), source):
             raise InvalidInputError(
                 f"{source / name} is a symlink out of the folder; replace it with the file itself"
             )
@@ -179,7 +175,18 @@ def copy_model(source: Path, target: Path, put: Callable[[Path, Path], object] =
                 if opened.read(len(_LFS_POINTER)) == _LFS_POINTER:
                     raise InvalidInputError(f"{source / name} is a Git LFS pointer; run git lfs pull")
             put(file, target / name)
-    copy_licences((file for file in source.iterdir() if file.resolve().is_relative_to(root)), target)
+    copy_licences((file for file in source.iterdir() if _belongs_to_model(file, source)), target)
+
+
+def _belongs_to_model(file: Path, folder: Path) -> bool:
+    """Return whether a file is in a model's folder or, for a Hugging Face snapshot, among its blobs."""
+    roots = [folder := folder.resolve()]
+    if folder.parent.name == "snapshots":
+        roots.append(repository := folder.parent.parent)
+        if repository.name.startswith("models--"):
+            # All repositories of a cache share the files that were downloaded through Xet.
+            roots.append(repository.parent / "blobs")
+    return any(map(file.resolve().is_relative_to, roots))
 
 
 def copy_licences(files: Iterable[Path], target: Path) -> None:
