@@ -510,21 +510,27 @@ class Encoder(RecordEncoder[Example]):
         prompt = data.prompt.replace("{text}", text)
         return self._prepare_chat([Message(role="user", content=prompt)], image)
 
-    def _encode_labels(self, data: ChoicesData) -> tuple[tuple[int, ...], ...]:
-        """Tokenize each label as a continuation of the prompt, which ends the same for all records."""
+    def tokenize_completions(self, completions: Sequence[str]) -> list[tuple[int, ...]]:
+        """Tokenize each text as a continuation of a classifier's prompt, which always ends the same."""
+        data = self.data
+        assert isinstance(data, ChoicesData)
         prompt_text = self._render_prompt(data, _PROBE)
         before = self._tokenize(prompt_text)[0].tolist()
         completed = self._render([*self._prompt_messages(data, _PROBE), _message("assistant", _PROBE)])
         # Some templates put a space before the completion, which changes the label's first token.
         space = " " if completed.startswith(f"{prompt_text} {_PROBE}") else ""
         labels = []
-        for label in (space + label for label in data.completions):
+        for label in (space + label for label in completions):
             full = self._tokenize(prompt_text + label)[0].tolist()
             if full[: len(before)] == before:
                 labels.append(tuple(full[len(before) :]))
             else:
                 # The tokenizer merges across the boundary, but the model has already seen the prompt.
                 labels.append(tuple(self.tokenizer.encode(label, add_special_tokens=False)))
+        return labels
+
+    def _encode_labels(self, data: ChoicesData) -> tuple[tuple[int, ...], ...]:
+        labels = self.tokenize_completions(data.completions)
         if len(set(labels)) != len(labels) or () in labels:
             raise InvalidInputError("two labels have the same tokens in the base model's tokenizer")
         if any(other[: len(one)] == one for one, other in pairwise(sorted(labels))):

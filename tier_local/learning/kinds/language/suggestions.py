@@ -70,6 +70,7 @@ from tier_local.learning.kinds.language.extraction import (
     parse_structure,
     propose_schema,
 )
+from tier_local.learning.kinds.language.label_words import shorten_labels
 from tier_local.learning.kinds.language.layouts import Conversation, ConversationLayout
 from tier_local.learning.kinds.language.untrained_tokens import find_untrained_tokens
 from tier_local.learning.kinds.module import parse_options
@@ -340,15 +341,16 @@ def _fit_records(request: DraftRequest, model: Path) -> DraftSettings:
         data = data.model_copy(update={"template": "raw", "prompt": _EMBEDDING_PROMPT})
     if earlier is not None:
         data = continue_data(earlier, data, partial(_accepts_sample, stats, layouts))
+    learnt = (request.earlier_task and request.earlier_task.data.labels) or ()
     try:
-        sample = _sample_records(stats, Encoder.load(tokenizer, data, model), layouts)
+        sample = _sample_records(stats, shorten_labels(Encoder.load(tokenizer, data, model), learnt), layouts)
     except InvalidInputError as error:
         if image:
             raise
         if stats.reasoning and tokenizer.chat_template is not None:
             raise InvalidInputError(f"the base model cannot learn the records' reasoning: {error}") from error
         plain = Encoder(tokenizer, data.model_copy(update={"template": "plain"}))
-        sample = _sample_records(stats, plain, layouts)
+        sample = _sample_records(stats, shorten_labels(plain, learnt), layouts)
         _warn_of_unusable_template(tokenizer, error, request.warn)
     for warning in review_tokens(sample.inspections):
         request.warn(warning)
@@ -365,6 +367,8 @@ def _fit_records(request: DraftRequest, model: Path) -> DraftSettings:
     section["options"] = None
     if isinstance(data, ChoicesData):
         section["prompt"] = data.prompt
+        if max(map(len, sample.encoder.label_token_ids)) > 1:
+            request.warn("some labels take several tokens, so a server can choose another one than `predict`")
         if len(set(map(normalize_label, data.labels))) < len(data.labels):
             request.warn("some labels differ only in case; merge any that mean the same, in the prompt too")
     elif (
