@@ -135,6 +135,12 @@ $(TOOLS)/.containers: $(TOOLS)/.ready
 	$(call require_packages,podman buildah runc catatonit netavark aardvark-dns iptables mmdebstrap)
 	touch $@
 
+# CPU builds, in separate prefixes because each has its own libggml. Ollama has no converter for safetensors since 0.34.1.
+var/servers/.ready:
+	micromamba create --quiet --yes --prefix $(CURDIR)/$(@D)/ollama --channel conda-forge 'ollama=0.24=cpu*'
+	micromamba create --quiet --yes --prefix $(CURDIR)/$(@D)/llama.cpp --channel conda-forge 'llama.cpp>=9222=cpu*'
+	touch $@
+
 $(TOOLS)/.ready: deploy/tools.txt
 	$(PYTHON) -m venv --clear $(TOOLS)
 	$(TOOLS)/bin/pip install --quiet -r $<

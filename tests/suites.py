@@ -194,6 +194,13 @@ SUITES: Mapping[str, Sequence[Batch]] = {
         Batch(
             (_LOCAL,), 5, ("tier_local/cli", "tier_local/hospital", "tier_local/server", "tier_local/site")
         ),
+        Batch(
+            ("serving",),
+            2,
+            ("tier_local/learning/kinds/language", "tier_local/learning/models/portable_files.py"),
+            processes=1,
+            prerequisites=("var/servers/.ready",),
+        ),
     ],
     "packaging": [
         Batch(("deploy/containers/test_release.py",), 3, ("pyproject.toml", "constraints.txt"), processes=1),

@@ -835,6 +835,7 @@ class Hospital:
         self, digest: str, adapter: str | None, progress: Callable[[str], None], *, merged: bool
     ) -> str:
         """Export one of the hospital's own models, or else the delivered one, and return the model's name."""
+        from tier_local.learning.kinds.base import is_merged_by_default
         from tier_local.learning.models import model_cache
         from tier_local.learning.run import Run
 
@@ -853,7 +854,7 @@ class Hospital:
             # After a failure, nobody must take an earlier export for this one.
             (target := self.get_export_file(digest, name)).unlink(missing_ok=True)
             base, model = None, run.spec.base_model
-            if not (merged or run.spec.adapter.method == "full" or model.source.kind == "hub"):
+            if not (merged or is_merged_by_default(run.spec.adapter) or model.source.kind == "hub"):
                 # Under its bare name, PEFT would load whatever Hugging Face has that is called so.
                 base = str(model_cache.find(model, cache))
             try:

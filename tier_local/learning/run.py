@@ -60,7 +60,7 @@ from tier_local.learning.evaluation.results import (
     SHARED,
     Evaluation,
 )
-from tier_local.learning.kinds.base import AnyKind, ExportOptions
+from tier_local.learning.kinds.base import AnyKind, ExportOptions, is_merged_by_default
 from tier_local.learning.kinds.registry import load_exam, load_kind
 from tier_local.learning.models.model_cache import find as find_base_model
 from tier_local.learning.models.model_files import require_same_model
@@ -500,7 +500,8 @@ class Run:
         Args:
             out: A new or empty folder.
             adapter: One of `adapters`. Default: `default_adapter`.
-            merged: Merge the adapter into the base model. A task that trains all weights always does.
+            merged: Merge the adapter into the base model. A task that trains all weights always does, and
+                one that trains tokens' rows does without `base`.
             base: Where users of the adapter find the base model: a Hugging Face `NAME` or `NAME@REVISION`,
                 or a folder, which must have the same weights. Default: the task's, if it is from there.
             rounds: The number of rounds that the card states. Default: the run's, if known.
@@ -509,6 +510,7 @@ class Run:
         if any(Path(out).glob("*")):
             raise InvalidInputError(f"{out} is not empty: choose a new folder for the export")
         is_whole = merged or self.spec.adapter.method == "full"
+        is_whole |= base is None and is_merged_by_default(self.spec.adapter)
         if is_whole and base is not None:
             raise InvalidInputError("this export is a complete model, which needs no base; omit --base")
         name, revision = (None, None) if is_whole else self._name_base_model(base)

@@ -17,6 +17,7 @@ from numpy.typing import NDArray
 
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
+from contracts.task.adapter import Adapter, Lora
 from contracts.task.data import Data
 from contracts.task.defaults import DraftSettings, get_setting
 from contracts.validation.statistics import MetricSums
@@ -179,6 +180,14 @@ class ExportOptions:
     def unscaled_offsets(self) -> NDArray[np.float64] | None:
         """The offsets under which the same label is the most likely one without `logit_scale`."""
         return None if self.label_offsets is None else self.label_offsets / self.logit_scale
+
+
+def is_merged_by_default(adapter: Adapter) -> bool:
+    """Return whether an export is a complete model unless the user names a base for the adapter.
+
+    A draft may train tokens' rows without being asked to, and vLLM cannot load those from an adapter.
+    """
+    return adapter.method == "full" or (isinstance(adapter, Lora) and bool(adapter.trainable_token_indices))
 
 
 @dataclass(frozen=True)

@@ -77,5 +77,9 @@ def require_same_outputs(
     if (effect := trained - untrained).norm() > _MIN_EFFECT * trained.norm():
         share = float((exported - before).dot(effect) / effect.dot(effect))
         if abs(share - 1) > (_NOISY_EFFECT_TOLERANCE if is_noisy else _EFFECT_TOLERANCE):
-            advice = "omit --merged, since rounding can erase a faint adapter" if is_noisy else _ADVICE
+            advice = (
+                "pass --base instead of --merged, since rounding can erase a faint adapter"
+                if is_noisy
+                else _ADVICE
+            )
             raise ExportMismatchError(folder, f"the effect of training, of which it has {share:.0%}", advice)

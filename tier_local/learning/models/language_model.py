@@ -19,6 +19,7 @@ from tier_local.learning.models.float16 import require_no_overflow
 from tier_local.learning.models.float32_copy import find_float32_copy
 from tier_local.learning.models.mapped_weights import exempt_from_memory_limit
 from tier_local.learning.models.model_files import CONFIG_FILE, copy_companion_files, list_model_files
+from tier_local.learning.models.portable_files import complete_config
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -201,6 +202,7 @@ def save_whole_model(model: Any, unused: Mapping[str, Tensor], model_folder: Pat
     # The published one may be invalid, and would not be saved.
     model.generation_config = GenerationConfig()
     model.save_pretrained(folder, state_dict=model.state_dict() | unused)
+    complete_config(model_folder, folder)
     copy_companion_files(model_folder, folder)
 
 

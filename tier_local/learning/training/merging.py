@@ -23,6 +23,7 @@ from tier_local.learning.models.language_model import (
     save_whole_model,
 )
 from tier_local.learning.models.model_files import copy_licences
+from tier_local.learning.models.portable_files import save_tokenizer
 from tier_local.learning.models.tokenizer import load_tokenizer
 from tier_local.learning.training.adapters import ignore_peft_warnings
 from tier_local.learning.training.saved_adapter import WHOLE_MATRIX, find_adapter_file, name_base_model
@@ -75,7 +76,8 @@ def _read_config(folder: Path) -> Any:
 
 
 def _merge(adapter: Path, model_folder: Path, out: Path) -> None:
-    tokenizer = load_tokenizer(adapter if (adapter / "tokenizer_config.json").is_file() else model_folder)
+    tokenizer_folder = adapter if (adapter / "tokenizer_config.json").is_file() else model_folder
+    tokenizer = load_tokenizer(tokenizer_folder)
     adapted = _load_with_peft(adapter, model_folder)
     # The last token shows whether added tokens have kept their rows.
     rows = [[*tokenizer.encode(_PROBE), len(tokenizer) - 1]]
@@ -84,7 +86,7 @@ def _merge(adapter: Path, model_folder: Path, out: Path) -> None:
     merged = merge_weights(adapted)
     has_own_config = (adapter / "generation_config.json").is_file()
     generation = GenerationConfig.from_pretrained(adapter) if has_own_config else merged.generation_config
-    tokenizer.save_pretrained(out)
+    save_tokenizer(tokenizer, tokenizer_folder, out)
     save_whole_model(merged, load_unused_tensors(model_folder), model_folder, out)
     # Not `save_pretrained`, which refuses many published configs.
     generation.to_json_file(out / "generation_config.json")

@@ -1,7 +1,7 @@
 """Export of a trained adapter as a PEFT folder or as a merged Transformers model.
 
-An export includes the chat template used in training and a generation config with the stop tokens. Without
-them, the model would not stop generating in other tools. A classifier's config also keeps it to its labels.
+An export includes the chat template used in training and a generation config that decodes as validation did:
+greedily, and up to the stop tokens. A classifier's config also keeps it to its labels.
 
 Every export is loaded again and compared with the trained model, before it gets its model card.
 
@@ -46,6 +46,7 @@ from tier_local.learning.kinds.export_check import (
     require_same_outputs,
 )
 from tier_local.learning.kinds.language.encoding import Encoder
+from tier_local.learning.kinds.language.export_serving import write_serving_files
 from tier_local.learning.kinds.language.generation import (
     GREEDY_DECODING,
     build_label_bias,
@@ -70,6 +71,7 @@ from tier_local.learning.models.language_model import (
     save_whole_model,
 )
 from tier_local.learning.models.model_files import copy_licences
+from tier_local.learning.models.portable_files import save_tokenizer
 from tier_local.learning.models.tokenizer import get_control_tokens, load_tokenizer
 from tier_local.learning.training.adapters import attach, ignore_peft_warnings
 
@@ -79,6 +81,12 @@ _TEXT = "\ufdd1"
 """Stands for the user's text in the card's messages. A Unicode noncharacter."""
 _MAX_PROBED_TOKENS = 8
 _SCHEMA_FILE = "json_schema.json"
+_LABELS_FILE = "labels.json"
+_SAMPLING_KEYS = (
+    *("temperature", "top_k", "top_p", "top_h", "min_p", "typical_p", "epsilon_cutoff", "eta_cutoff"),
+    *("length_penalty", "early_stopping"),
+)
+"""Transformers refuses to save these beside greedy decoding."""
 _JOIN_TEXT_PARTS = (
     "{% set joined = namespace(messages=[]) %}{% for message in messages %}"
     "{% set parts = message['content'] %}{% if parts is sequence and parts is not string "
@@ -87,6 +95,8 @@ _JOIN_TEXT_PARTS = (
     "{% set joined.messages = joined.messages + [message] %}{% endfor %}{% set messages = joined.messages %}"
 )
 """Starts a template. Servers give a vision-language model even plain text as a list of content parts."""
+_ADD_SYSTEM = "{% if messages[0]['role'] != 'system' %}{% set messages = SYSTEM + messages %}{% endif %}"
+"""Starts a template. As in training, a conversation without a system message gets the task's."""
 _LOAD_TOKENIZER = """tokenizer = transformers.AutoTokenizer.from_pretrained(".")
 """
 _LOAD_PROCESSOR = """tokenizer = transformers.AutoProcessor.from_pretrained(".")
@@ -160,7 +170,7 @@ def export_model(
             _write_adapter(spec, tensors, options, folder)
         if encoder.images:
             encoder.images.save(tokenizer.chat_template, folder)
-        tokenizer.save_pretrained(folder)
+        save_tokenizer(tokenizer, model_folder, folder)
         generation.save_pretrained(folder)
         _verify_tokens(folder, encoder, messages, takes_parts)
         _verify_outputs(spec, tensors, model_folder, options, folder, encoder)
@@ -175,8 +185,12 @@ def export_model(
         logger.warning("the export is in float32, as in training, because 16 bits would change the model")
     copy_licences(model_folder.iterdir(), folder)
     if (schema := get_json_schema(spec.data)) is not None:
-        # In the order of the keys in training, which is the order in which servers generate them.
+        # In the order of the keys in training.
         atomic_write(folder / _SCHEMA_FILE, f"{json.dumps(schema, indent=2, sort_keys=True)}\n".encode())
+
+    if isinstance(data := encoder.data, ChoicesData):
+        labels = dict(zip(data.completions, data.labels, strict=True))
+        atomic_write(folder / _LABELS_FILE, f"{json.dumps(labels, indent=2)}\n".encode())
 
     facts = {
         "training precision": spec.base_model.precision,
@@ -192,6 +206,7 @@ def export_model(
         **({} if is_merged else build_precision_options(model_folder, spec.base_model.precision)),
     )
     notes = [usage, _describe_generation(encoder), *([describe_scale(image)] if image else ())]
+    notes.append(write_serving_files(spec, encoder, generation, options, folder))
     write_model_card(spec, options, facts, library, "\n\n".join(notes), folder)
 
 
@@ -235,7 +250,7 @@ def _write_merged(
 def _build_generation_config(
     published: GenerationConfig, tokenizer: PreTrainedTokenizerFast, encoder: Encoder, options: ExportOptions
 ) -> GenerationConfig:
-    """Return a config that stops where training did. A classifier's is greedy, and allows only its labels."""
+    """Return a greedy config that stops where training did. A classifier's allows only its labels."""
     stop_token_ids = encoder.list_stop_tokens(published)
     if labels := _end_labels(encoder, stop_token_ids):
         generation = GenerationConfig(
@@ -247,17 +262,13 @@ def _build_generation_config(
         generation = copy.deepcopy(published)
         generation.max_length, generation.max_new_tokens = None, encoder.data.max_tokens
         generation.stop_strings = None
+        for key, value in {**dict.fromkeys(_SAMPLING_KEYS), **GREEDY_DECODING}.items():
+            setattr(generation, key, value)
     # Transformers rejects an empty list. A classification task may have no stop token.
     generation.eos_token_id = stop_token_ids or None
     generation.pad_token_id = next(
         (token for token in (tokenizer.pad_token_id, *stop_token_ids) if token is not None), None
     )
-    try:
-        generation.validate(strict=True)
-    except ValueError:
-        # Many models were published with sampling parameters but without `do_sample`, which Transformers now
-        # refuses to save.
-        generation.do_sample = True
     return generation
 
 
@@ -290,6 +301,9 @@ def _build_chat_template(tokenizer: PreTrainedTokenizerFast, encoder: Encoder, t
         message = f"message['content'] + {encoder.message_end!r}"
         plain = "{% for message in messages %}{{ " + message + " }}{% endfor %}"
         template = encoder.chat_template or plain
+    if encoder.data.system is not None and not encoder.images and _supports_system_role(tokenizer, template):
+        system = f"[{{'role': 'system', 'content': {json.dumps(encoder.data.system, ensure_ascii=False)}}}]"
+        template = _ADD_SYSTEM.replace("SYSTEM", system) + template
     template = _JOIN_TEXT_PARTS + template if takes_parts and not encoder.images else template
     prompt_ids = tokenizer.apply_chat_template(
         [{"role": "user", "content": _PROBE}],
@@ -303,11 +317,11 @@ def _build_chat_template(tokenizer: PreTrainedTokenizerFast, encoder: Encoder, t
     return "{{ bos_token }}" + template if is_missing else template
 
 
-def _supports_system_role(tokenizer: PreTrainedTokenizerFast) -> bool:
-    """Return whether the chat template accepts a system message."""
+def _supports_system_role(tokenizer: PreTrainedTokenizerFast, template: str | None = None) -> bool:
+    """Return whether a chat template, by default the tokenizer's, accepts a system message."""
     messages = [{"role": "system", "content": _PROBE}, {"role": "user", "content": _PROBE}]
     try:
-        tokenizer.apply_chat_template(messages, tokenize=False)
+        tokenizer.apply_chat_template(messages, chat_template=template, tokenize=False)
     except Exception:  # Templates are third-party code and can raise anything.
         return False
     return True
@@ -343,13 +357,15 @@ def _describe_generation(encoder: Encoder) -> str:
     if isinstance(data := encoder.data, TextData):
         return f"The model continues a text. Its chat template passes the message through unchanged. {advice}"
     if get_json_schema(data) is not None:
-        return f"The model responds with JSON. A server's structured output takes `{_SCHEMA_FILE}`. {advice}"
+        return f"The model responds with JSON, for which `{_SCHEMA_FILE}` has the schema. {advice}"
     if not isinstance(data, ChoicesData):
         return advice
+    pairs = zip(data.completions, data.labels, strict=True)
+    responses = ", ".join(word if word == label else f"{word} (for {label})" for word, label in pairs)
     # The task's author chose the labels: keep them from injecting lines.
     text = (
-        f"The model's possible responses are: {escape_markdown(', '.join(data.completions))}. {advice} Its "
-        "`sequence_bias` allows only these responses; a tool that ignores that key must be given the list."
+        f"The model's possible responses are: {escape_markdown(responses)}. `{_LABELS_FILE}` maps each to "
+        f"its label. {advice} Its `sequence_bias` allows only these responses."
     )
     if max(map(len, encoder.label_token_ids)) > 1:
         text += " `generate` chooses token by token, so it can miss the most probable label."

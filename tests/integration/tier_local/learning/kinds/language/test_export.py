@@ -16,6 +16,7 @@ from safetensors.torch import load_file, save_file
 from transformers import AutoConfig, AutoModelForCausalLM, AutoModelForImageTextToText, AutoTokenizer
 from transformers.models.auto.tokenization_auto import TOKENIZER_MAPPING_NAMES
 
+import collegium
 from contracts.adapter.manifest import Manifest
 from contracts.digests import ZERO_DIGEST
 from contracts.task.adapter import Adapter, FullFineTuning, Ia3, Lora, PrefixTuning, PromptTuning, PTuning
@@ -438,3 +439,51 @@ def test_unsupported_export_error_names_the_alternative(model: Path, tmp_path: P
     prompt = Trained(BEFORE_RECORDS[0], model)
     with pytest.raises(InvalidInputError, match="omit --merged"):
         export_model(prompt.spec, prompt.tensors, model, ExportOptions(), tmp_path)
+
+
+def test_an_export_decodes_and_prompts_as_validation_did(model: Path, tmp_path: Path) -> None:
+    shutil.copytree(model, base := tmp_path / "base")
+    settings = {"do_sample": True, "temperature": 0.7, "top_p": 0.8, "repetition_penalty": 1.5}
+    (base / "generation_config.json").write_text(json.dumps(settings))
+    trained = Trained(WEIGHTS[0], base)
+    spec = changed(trained.spec, data=DATA.model_dump() | {"system": "Say \"é\" {% or %} '\\n'."})
+    export_model(spec, trained.tensors, base, ExportOptions(), folder := tmp_path / "merged")
+    kind, messages = load_kind(spec.data, base), [Message(role="user", content="Why?")]
+    loaded = kind.load_model(spec, ComputeOptions(torch.device("cpu")))
+    (expected,) = kind.generate(loaded, trained.tensors, [messages], 8)
+    tokenizer = AutoTokenizer.from_pretrained(folder)
+    inputs = tokenizer.apply_chat_template([{"role": "user", "content": "Why?"}], return_tensors="pt")
+    assert inputs["input_ids"][0].tolist() == kind.encoder.encode_prompt(messages).tolist()
+    output = AutoModelForCausalLM.from_pretrained(folder).generate(**inputs, max_new_tokens=8)
+    assert kind.encoder.decode_completion(output[0, -8:].tolist()) == expected
+    assert (
+        json.loads((folder / "tokenizer_config.json").read_text())["chat_template"] == tokenizer.chat_template
+    )
+
+
+def test_an_adapter_meets_the_rules_of_vllms_loader(model: Path, tmp_path: Path) -> None:
+    """The rules are those of `peft_helper.py` and `utils.py` in `vllm/lora`, at vLLM's commit be2de711."""
+    last = {"target_modules": ("down_proj",), "layers_to_transform": (3,), "freeze_a": True}
+    trained = Trained(Lora(method="lora", rank=48, alpha=48, **last), model)
+    data = {"kind": "choices", "template": "plain", "labels": ["A", "B"], "max_tokens": 32}
+    options = ExportOptions("x", label_offsets=np.array([0, 1.0]), logit_scale=0.5)
+    export_model(changed(trained.spec, data=data), trained.tensors, model, options, tmp_path)
+    config = json.loads((tmp_path / "adapter_config.json").read_text())
+    assert not any(map(config.get, ("use_dora", "modules_to_save", "bias", "lora_bias")))
+    names = sorted(load_file(tmp_path / "adapter_model.safetensors"))
+    assert names == [f"base_model.model.model.layers.3.mlp.down_proj.lora_{each}.weight" for each in "AB"]
+    assert "--max-lora-rank 64 " in (tmp_path / "README.md").read_text()
+    request, tokenizer = json.loads((tmp_path / "request.json").read_text()), load_tokenizer(model)
+    biases = {tokenizer.decode(int(token)): bias for token, bias in request["logit_bias"].items()}
+    assert biases == {"A": 98, "B": 100}
+
+
+def test_rows_of_tokens_are_merged_unless_a_base_is_named(model: Path, tmp_path: Path) -> None:
+    rows = [{"prompt": f"Case {number}?", "completion": f"Rest {number}."} for number in range(12)]
+    task = collegium.draft(
+        rows, model, private=False, one_row_per_person=True, model_cache=tmp_path / "cache"
+    )
+    built = task.update(adapter={"trainable_token_indices": [256]}).build(tmp_path / "task")
+    run = collegium.Run.load(built.folder, tmp_path / "cache")
+    assert (run.export(tmp_path / "default") / "model.safetensors").is_file()
+    assert "vllm serve" not in (run.export(tmp_path / "peft", base=str(model)) / "README.md").read_text()
