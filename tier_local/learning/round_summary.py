@@ -1,5 +1,6 @@
 """The record of a simulated round that a run stores and prints."""
 
+from collections.abc import Iterable
 from statistics import fmean
 
 from pydantic import BaseModel, ConfigDict, Field
@@ -46,3 +47,13 @@ class RoundSummary(BaseModel):
             before, after = fmean(self.losses_before_nats.values()), fmean(self.losses_after_nats.values())
             text += f", {records} loss {before:.3f} -> {after:.3f} nats"
         return f"{text}, {records} {metric}" if metric else text
+
+
+def collect_losses(rounds: Iterable[RoundSummary]) -> dict[str, dict[int, float]]:
+    """Return each network's validation loss by round, where round 0 is the initial adapter."""
+    curves: dict[str, dict[int, float]] = {}
+    for each in rounds:
+        for number, losses in enumerate([each.losses_before_nats, each.losses_after_nats], each.round - 1):
+            for network, loss in losses.items():
+                curves.setdefault(network, {}).setdefault(number, loss)
+    return curves

@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property, partial
 from pathlib import Path
@@ -41,12 +40,9 @@ from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError
 from tier_local.common.files import DEFAULT_CACHE, make_output_folder, read_spec
 from tier_local.common.report import ADAPTER_FILE, SPEC_FILE
-from tier_local.learning.data.cells import parse_text
-from tier_local.learning.data.dictionary_check import DictionaryCheck, refuse_contradictions
-from tier_local.learning.data.layout import Header
+from tier_local.learning.chat import Chat
 from tier_local.learning.data.mapping import SiteMapping, TomlSource
-from tier_local.learning.data.records import InvalidRecordError, Message, sample_evenly
-from tier_local.learning.data.row_files import RowFile
+from tier_local.learning.data.records import sample_evenly
 from tier_local.learning.data.tables import DataSource, open_tables
 from tier_local.learning.evaluation import card
 from tier_local.learning.evaluation.calibration import Calibration, fit_calibration
@@ -65,7 +61,8 @@ from tier_local.learning.kinds.registry import load_exam, load_kind
 from tier_local.learning.models.model_cache import find as find_base_model
 from tier_local.learning.models.model_files import require_same_model
 from tier_local.learning.plugins.store import find_kind_plugin
-from tier_local.learning.round_summary import RoundSummary
+from tier_local.learning.prediction_inputs import read_inputs
+from tier_local.learning.round_summary import RoundSummary, collect_losses
 from tier_local.learning.run_file import RUN_FILE, Owner, RunFile, list_run_warnings, read_json
 from tier_local.learning.tasks.check import load_records, refuse_test_part
 from tier_local.learning.training.saved_adapter import SavedAdapter, load_adapter_tensors
@@ -76,7 +73,6 @@ if TYPE_CHECKING:
 
 RECALIBRATION_FILE, HOSPITALS_FOLDER = "recalibration.json", "hospitals"
 _LEARNING_CURVE_FILE = "learning-curve.json"
-_MAX_LEGEND_ENTRIES = 10
 _FLAT_SLOPE = 0.1
 
 
@@ -437,34 +433,9 @@ class Run:
         """
         self._print_warnings()
         tensors = None if adapter == BASE else self.load_adapter(adapter)
-        results: list[dict[str, Any]] = []
-        examples = []
-        own = SiteMapping.load(mapping)
-        named, own = own.name_columns(columns), own.without(self.spec.data.subgroup_columns)
-        check = DictionaryCheck(self.spec.data, own.rules)
-        for file in open_tables(data):
-            layout = self._kind.detect_input_layout(
-                file, self._select_input_columns(file, named) | own.absent
-            )
-            patients = layout.read_patient_cells(file)
-            for row in check.read(file, layout):
-                results.append(result := {})
-                with suppress(KeyError, InvalidRecordError):
-                    result["patient"] = parse_text("patient", patients[row.number])
-                try:
-                    examples.append(self._kind.parse_input(layout, row.require_fields()))
-                except (InvalidRecordError, InvalidInputError) as reason:
-                    result["error"] = f"{file.unit} {row.number}: {reason}"
-        contradictions, warnings = check.review()
-        refuse_contradictions(contradictions)
-        for warning in warnings:
-            print_status(f"warning: {warning}")
-        if not examples:
-            raise InvalidInputError(f"no record is usable; {results[0]['error']}")
-        for name in check.list_empty_inputs():
-            print_status(f"warning: {name!r} is missing in every record, so no prediction can use it")
-        if unusable := len(results) - len(examples):
-            print_status(f"warning: {unusable} record(s) have no prediction; see the column `error`")
+        results, examples = read_inputs(
+            self._kind, data, self._contents.columns, columns, SiteMapping.load(mapping)
+        )
         if calibration := self._find_calibration(adapter or self.default_adapter, recalibration):
             examples = calibration.apply(examples)
             if text := calibration.describe():
@@ -571,28 +542,14 @@ class Run:
 
     def plot(self, file: str | Path | None = None) -> Figure:
         """Return a Matplotlib figure of each network's validation loss by round; save it to any `file`."""
-        from tier_local.learning.evaluation.figures import ResultFigure, style_axes
+        from tier_local.learning.evaluation.figures import plot_losses
 
-        curves: dict[str, dict[int, float]] = {}
-        for each in self.rounds:
-            for number, losses in enumerate(
-                [each.losses_before_nats, each.losses_after_nats], each.round - 1
-            ):
-                for network, loss in losses.items():
-                    curves.setdefault(network, {}).setdefault(number, loss)
+        curves = collect_losses(self.rounds)
         if not curves:
             raise InvalidInputError(
                 f"{self.folder} records no validation losses; a private task has them only with probes"
             )
-        figure = ResultFigure((7, 3.8), [*self.warnings, *self._list_relaxed_rules()])
-        axes = figure.add_subplot(xlabel="round", ylabel="nats")
-        for network, curve in sorted(curves.items()):
-            axes.plot(list(curve), list(curve.values()), "o-", label=network)
-        style_axes(axes, "Validation loss of the federated model")
-        axes.locator_params(axis="x", integer=True)
-        if len(curves) <= _MAX_LEGEND_ENTRIES:
-            axes.legend(frameon=False)
-        return figure.finish(file)
+        return plot_losses(curves, [*self.warnings, *self._list_relaxed_rules()]).finish(file)
 
     def __repr__(self) -> str:
         title = f"{self.folder}: task {self.spec.name}, with the models {', '.join(self.adapters)}"
@@ -646,13 +603,6 @@ class Run:
         file = self.folder / ADAPTER_FILE
         return file.is_file() and validation.model_digest == file_digest(file)
 
-    def _select_input_columns(self, file: RowFile, columns: Mapping[str, str]) -> dict[str, str]:
-        """Return the columns by role. Unlike training data, new records need no patient and no site."""
-        named = dict(self._contents.columns)
-        if "patient" in named and not Header(file).find([named["patient"]]):
-            del named["patient"]
-        return {role: name for role, name in {**named, **columns}.items() if name and role != "site"}
-
     def _list_alerts(self) -> list[str]:
         return [*self.warnings, *([self.alert.describe()] if self.alert else [])]
 
@@ -687,22 +637,3 @@ class Run:
                 "or use --merged, which needs no base model"
             )
         return source.name, source.revision
-
-
-class Chat:
-    """A conversation with one model, from `Run.chat`. Only a `chat` task reads the earlier messages."""
-
-    def __init__(self, kind: AnyKind, model: TaskModel[Any], adapter: Tensors | None) -> None:
-        self._kind, self._model, self._adapter = kind, model, adapter
-        self._messages: list[Message] = []
-
-    def send(self, text: str, on_text: Callable[[str], None] | None = None) -> str:
-        """Return the model's greedy completion of a message; `on_text` receives it in chunks meanwhile.
-
-        Raises:
-            InvalidInputError: The conversation exceeds the task's `max_tokens`.
-        """
-        messages = [*self._messages, Message(role="user", content=text)]
-        (completion,) = self._kind.generate(self._model, self._adapter, [messages], on_text=on_text)
-        self._messages = [*messages, Message(role="assistant", content=completion)]
-        return completion

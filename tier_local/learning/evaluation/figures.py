@@ -2,7 +2,7 @@
 
 import io
 import textwrap
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Self
 
@@ -13,6 +13,7 @@ from collegium.common.system.files import atomic_write
 from tier_local.common.errors import InvalidInputError
 
 _LINE_INCHES, _CHARACTERS_PER_INCH = 0.15, 15
+_MAX_LEGEND_ENTRIES = 10
 
 
 class ResultFigure(Figure):
@@ -54,3 +55,16 @@ def style_axes(axes: Axes, title: str) -> None:
     axes.set_title(title, loc="left", fontweight="bold")
     axes.grid(alpha=0.25)
     axes.spines[["top", "right"]].set_visible(False)
+
+
+def plot_losses(curves: Mapping[str, Mapping[int, float]], notes: Iterable[str]) -> ResultFigure:
+    """Return a figure of each network's validation loss by round."""
+    figure = ResultFigure((7, 3.8), notes)
+    axes = figure.add_subplot(xlabel="round", ylabel="nats")
+    for network, curve in sorted(curves.items()):
+        axes.plot(list(curve), list(curve.values()), "o-", label=network)
+    style_axes(axes, "Validation loss of the federated model")
+    axes.locator_params(axis="x", integer=True)
+    if len(curves) <= _MAX_LEGEND_ENTRIES:
+        axes.legend(frameon=False)
+    return figure

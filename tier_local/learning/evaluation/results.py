@@ -206,7 +206,7 @@ class Evaluation(_Result):
             if name in (BASE, FEDERATED) or name.startswith(ROUND_PREFIX)
         }
         note = f"{self.records} records that no hospital trained on; bars are 95% confidence intervals"
-        figure = ResultFigure((7, 4.2), [*self._list_warnings(), note])
+        figure = ResultFigure((7, 4.2), [*self._list_warnings(), *self.notes, note])
         axes = figure.add_subplot(xmargin=0.12, ymargin=0.1)
         axes.plot(list(curve), [each.value for each in curve.values()], "o-", label=FEDERATED)
         for position, each in enumerate(curve.values()):
