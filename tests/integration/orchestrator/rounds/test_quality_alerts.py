@@ -111,14 +111,14 @@ def test_no_round_starts_while_the_spec_is_unreadable(rig: Rig, monkeypatch: pyt
 
 def build_private_spec() -> TaskSpec:
     training = SPEC.training.model_dump(mode="json") | {"site_weights": "equal", "steps": 10}
-    privacy = PRIVACY | {"label_noise_multiplier": 5}
-    return changed(SPEC, privacy=privacy, training=training, aggregation={"rule": "mean"})
+    privacy = PRIVACY | {"label_noise_multiplier": 5, "max_votes": 16}
+    return changed(
+        SPEC, schema="collegium.task/4", privacy=privacy, training=training, aggregation={"rule": "mean"}
+    )
 
 
 @pytest.fixture
-def private(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Scenario]:
-    for name in ("has_noisy_votes", "has_scores"):
-        monkeypatch.setattr(TaskSpec, name, True)
+def private(tmp_path: Path) -> Iterator[Scenario]:
     scenario = Scenario(tmp_path, spec=build_private_spec())
     scenario.set_up_task(rounds=8)
     yield scenario

@@ -52,8 +52,8 @@ def predict_rare(run: collegium.Run, rows: Rows, adapter: str = "federated") -> 
 
 
 def test_the_initial_adapter_favors_no_label_until_a_site_shifts_it(task: collegium.Task) -> None:
-    # As in a draft, the prompt ends alike for all texts.
-    task = task.update(data={"prompt": "{text} is:"})
+    # As in a draft, most of the prompt is alike for all texts.
+    task = task.update(data={"template": "raw", "prompt": 'This text: "{text}" means in one word: "'})
     spec, kind = task.spec, task.load_kind()
     initial = kind.initialize_from_texts(spec, kind.create_initial_adapter(spec), None)
     learner, examples = (

@@ -551,6 +551,7 @@ FILE_MANAGERS = {
     "hospital/hospital",
     "nvflare/provisioning/hospital",
     "hospital/doctor",
+    "site/timing",
     "nvflare/runners/sandbox_profiles",
     "deploy/consortium/partition",
     "deploy/consortium/placement",
@@ -574,8 +575,11 @@ FILE_MANAGERS = {
             r"publish_chunks|transport\.publish\(",
             {"transfers", "site/permit", "server/participants"},
         ),
-        (r"\bLocalWork\b", {"site/permit", "site/doctor", "hospital/personalization", "hospital/hospital"}),
-        (r"\bInventory\b", {"site/permit", "hospital/doctor", "hospital/hospital"}),
+        (
+            r"\bLocalWork\b",
+            {"site/permit", "site/doctor", "site/timing", "hospital/personalization", "hospital/hospital"},
+        ),
+        (r"\bInventory\b", {"site/permit", "site/timing", "hospital/doctor", "hospital/hospital"}),
     ],
 )
 def test_no_code_goes_around_the_permit(pattern: str, modules: set[str]) -> None:

@@ -62,6 +62,8 @@ def test_tokens_losses_and_completions_equal_those_of_stock_transformers(
 ) -> None:
     rows = build_rows(12, has_labels=False)
     task = draft(tmp_path, rows, family, blocks=blocks, system="Be brief.")
+    # The random model never stops, so its completions are as long as the limit.
+    task = task.update(data={"max_tokens": task.spec.data.planned_tokens})
     run, kind, rows = build_run(task, tmp_path / "run"), task.load_kind(), rows[:3]
     test = kind.encode(task.check(rows).records)
     learner = Learner(
