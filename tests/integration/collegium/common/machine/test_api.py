@@ -30,6 +30,7 @@ from tier_local.hospital import api as hospital
 
 TOKEN_OPERATIONS = {"list_tokens", "create_token", "revoke_token"}
 REVIEW_OPERATIONS = {
+    "forecast_task",
     "get_own_token",
     "get_status",
     "list_tasks",
@@ -67,6 +68,7 @@ def client(file: Path) -> TestClient:
                 "approve_plugin",
                 "approve_task",
                 "change_policy",
+                "forecast_task",
                 "waive_privacy",
                 "personalize_model",
                 "recalibrate_model",

@@ -311,7 +311,13 @@ def test_a_dialogue_changes_nothing_either(machine: Machine, words: list[str]) -
     with closing(sqlite3.connect(machine.file.with_name("api") / "api.sqlite", isolation_level=None)) as log:
         log.execute("BEGIN IMMEDIATE")
         assert CliRunner().invoke(hospital_cli.app, [*words, f"--config={machine.file}"]).exit_code == 1
-    assert machine.read_files() == before
+    # The dialogue's forecast is only a cache.
+    after = {
+        path: data
+        for path, data in machine.read_files().items()
+        if path.parent.name not in ("forecasts", "models")
+    }
+    assert after == before
 
 
 @pytest.mark.parametrize("role", ["hospital"])
