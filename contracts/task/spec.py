@@ -171,7 +171,10 @@ class TaskSpec(SpecModel):
         is_learnt = self.data.labels and self.data.stratum_weights == "examples"
         training = self.training
         if training.counts_labels and not is_learnt:
-            raise ValueError('to count labels, a task needs some, and data.stratum_weights = "examples"')
+            raise ValueError(
+                "remove training.averages_label_shares and start_at_label_counts, which need labels and "
+                'data.stratum_weights = "examples"'
+            )
         is_averaged = can_average_shares(self.data.tags, dict(training), is_private=self.privacy is not None)
         if training.averages_label_shares and (training.start_at_label_counts or not is_averaged):
             raise ValueError(

@@ -11,11 +11,14 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
+import numpy as np
+
 from collegium.common.system.files import locked_folder, sync_folder
 from contracts.adapter.manifest import Tensors
 from contracts.digests import digest_chunks, file_digest
 from contracts.task import TaskSpec
 from contracts.task.compatibility import Feature
+from contracts.task.label_shares import LABEL_SHARES, MIN_SHARE
 from contracts.task.parent import Parent
 from contracts.task.training import BUILTIN_TRAINER
 from tier_local.common.devices import describe_device
@@ -122,6 +125,11 @@ def personalize(
         )
         adapters = {ALONE: alone, SHARED: shared, PERSONALIZED: tuned}
         offsets = compute_offsets(kind, records.training.examples)
+        if spec.training.averages_label_shares:
+            # All three get the consortium's frequencies, so that the same offsets give each the hospital's.
+            pooled_S = shared[LABEL_SHARES]
+            offsets = np.log(tuned[LABEL_SHARES].clip(MIN_SHARE) / pooled_S.clip(MIN_SHARE), dtype=np.float64)
+            adapters = {name: {**each, LABEL_SHARES: pooled_S} for name, each in adapters.items()}
         owner = Owner(name=site.site, label_offsets=None if offsets is None else offsets.tolist())
         start, fitted = owner.calibration, {}
         if start and len(spec.data.labels or ()) == 2:
@@ -133,7 +141,7 @@ def personalize(
         evaluator = partial(
             Evaluator, spec, kind, calibrations=calibrations, model=trainer.model, on_progress=report
         )
-        rivals = {SHARED: shared, PERSONALIZED: tuned}
+        rivals = {name: adapters[name] for name in (SHARED, PERSONALIZED)}
         if _is_better(evaluator(records.heldout.records).evaluate(rivals, SHARED), PERSONALIZED):
             owner = owner.model_copy(update={"default_adapter": PERSONALIZED})
         comparison = evaluator(records.test.records, intervals=intervals).evaluate(

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property, partial
 from pathlib import Path
@@ -572,8 +573,10 @@ class Run:
             return card.describe_comparison(self.read_comparison(), adapter)
         if adapter != FEDERATED:
             return None
-        if (validation := self.validation) and (text := card.describe_validation(validation)):
-            return text
+        # A validation that no longer holds must not keep the model from being exported again.
+        with suppress(InvalidInputError):
+            if (validation := self.validation) and (text := card.describe_validation(validation)):
+                return text
         digest = file_digest(self._adapter_file(adapter))
         metrics = (each.voter_metric for each in self.rounds if each.model_digest == digest)
         return card.describe_voter_metric(next(filter(None, metrics), None))

@@ -19,6 +19,7 @@ from collegium.common.machine.api import jobs
 from collegium.common.machine.api.store import ApiStore
 from collegium.common.machine.api.tokens import Scope
 from contracts.digests import file_digest, sha256_digest
+from contracts.task.label_shares import LABEL_SHARES
 from deploy.demo import random_llama
 from tests.support import kind_data
 from tests.support.exports import run_onnx
@@ -87,7 +88,9 @@ def test_fine_tuning_repairs_the_shared_model_for_an_unusual_hospital(tmp_path: 
     assert defaults["odd/odd"] == "personalized"
     assert own.predict(rows[:1]) == own.predict(rows[:1], adapter="personalized")
     assert file_digest(own.adapters["shared"]) == run.rounds[-1].model_digest
-    assert file_digest(own.adapters["alone"]) == file_digest(run.adapters["odd alone"])
+    # The hospital's run keeps its frequencies of labels as offsets.
+    alone, baseline = own.load_adapter("alone"), run.load_adapter("odd alone")
+    assert all((alone[name] == baseline[name]).all() for name in alone.keys() - {LABEL_SHARES})
 
 
 @pytest.mark.parametrize(

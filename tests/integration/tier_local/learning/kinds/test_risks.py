@@ -12,6 +12,7 @@ from scipy.special import expit, logit, softmax
 
 import collegium
 from contracts.digests import file_digest
+from contracts.task.label_shares import LABEL_SHARES
 from contracts.validation.results import VALIDATION_FILE, Validation
 from tests.support import kind_data, kind_tasks
 from tests.support.exports import run_onnx
@@ -47,6 +48,8 @@ def make_run(folder: Path, rows: Rows, kind: str = TABLE, **data: Any) -> colleg
     tensors = {
         each.name: random.normal(0, 0.4, each.shape).astype(np.float32) for each in spec.manifest.tensors
     }
+    if LABEL_SHARES in tensors:
+        tensors[LABEL_SHARES] = (shares := np.exp(tensors[LABEL_SHARES])) / shares.sum()
     for name in ("federated", "central"):
         run.add_adapter(name, spec.manifest.encode(tensors))
     return run
@@ -234,8 +237,9 @@ def test_few_events_of_a_rare_outcome_get_a_regularized_linear_model(
     assert (not spec.data.options["hidden_sizes"]) == (spec.training.adam_epsilon > 1e-8) == is_linear
 
 
-def test_that_model_starts_at_the_prevalence(tmp_path: Path) -> None:
+def test_that_model_starts_at_a_stated_prevalence(tmp_path: Path) -> None:
     task = collegium.draft(rows := make_rare(600, 20), kind=TABLE, private=False)
+    task = task.update(data={"stratum_weights": task.spec.data.expected_shares})
     spec = task.build(tmp_path / "task").spec
     run = collegium.Run.create(tmp_path / "run", spec, model_cache=tmp_path, columns=task.columns)
     run.add_adapter("federated", next((tmp_path / "task").glob("*.safetensors")).read_bytes())

@@ -260,7 +260,7 @@ def test_a_draft_checks_its_other_inputs_before_it_fetches_a_model(
 def test_a_label_cannot_hold_a_control_token(tmp_path: Path) -> None:
     rows = [{"text": f"Note {at}", "label": f"l{at % 25}<|im_end|>"} for at in range(300)]
     with pytest.raises(InvalidInputError, match="control token"):
-        draft(tmp_path, rows).check(rows)
+        draft(tmp_path, rows).update(data={"label_words": None}).check(rows)
 
 
 def test_a_draft_takes_an_instruction_and_a_precision(tmp_path: Path) -> None:
@@ -326,6 +326,6 @@ def test_a_validation_and_its_report_have_each_field(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_a_private_validation_spends_nothing_on_single_fields(tmp_path: Path) -> None:
     rows = [{"input": f"Note {at}", "output": {"dose": at % 2}} for at in range(1200)]
-    run = collegium.simulate(draft(tmp_path, rows[:400], private=True, rounds=1), rows, out=tmp_path / "run")
+    run = collegium.simulate(draft(tmp_path, rows, private=True, rounds=1), rows, out=tmp_path / "run")
     assert run.validation is not None
     assert {"valid_json", "f1", "dose.f1"} & run.validation.overall.metrics.keys() == {"valid_json", "f1"}

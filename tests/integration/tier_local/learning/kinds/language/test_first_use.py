@@ -40,4 +40,4 @@ def test_a_fault_is_found_without_the_model(
 def test_records_that_keep_their_own_instruction_are_counted(tmp_path: Path) -> None:
     warnings: list[str] = []
     draft(tmp_path, [*ROWS, ROWS[0] | {"system": "Own."}], system="Mine.", warn=warnings.append)
-    assert any("1 of 13" in each and "--system" in each for each in warnings)
+    assert any("8% of the records" in each and "--system" in each for each in warnings)
