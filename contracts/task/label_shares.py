@@ -22,7 +22,7 @@ MIN_SHARE = 2.0**-20
 
 def without_shares(spec: TaskSpec, parent: Tensors, adapter: Tensors) -> Tensors:
     """Return an adapter with its parent's frequencies, so that they are no part of its update."""
-    if not (spec.training.averages_label_shares and LABEL_SHARES in parent):
+    if not (LABEL_SHARES in parent and spec.training.averages_label_shares):
         return adapter
     return {**adapter, LABEL_SHARES: parent[LABEL_SHARES]}
 
@@ -31,7 +31,7 @@ def aggregate_proposals(
     spec: TaskSpec, parent: Tensors, contributions: Sequence[Contribution]
 ) -> Iterator[NamedTensor]:
     """Return `aggregate_slices` with the task's rule, but with any frequencies pooled."""
-    if not (spec.training.averages_label_shares and LABEL_SHARES in parent):
+    if not (LABEL_SHARES in parent and spec.training.averages_label_shares):
         return aggregate_slices(spec.aggregation, contributions, parent=parent)
     updates = [replace(each, tensors=without_shares(spec, parent, each.tensors)) for each in contributions]
     slices = aggregate_slices(spec.aggregation, updates, parent=parent)

@@ -34,10 +34,10 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1799480658,'uid 0','host','submit records for task 0xf036acfe2d896b1f7ca071fb56610deff0860a52c65c125f1a5800ee6741809b',NULL,NULL,NULL,'started',NULL,'6f434f5f8d1b45fbacc505ba73292aef','0xf246a1376948161147538e7b833e29504ca0ec609013ebb280e7e506af915cca','0x0000000000000000000000000000000000000000000000000000000000000000','0x3e174187263461d39800ca40d386a75c397f280bc8beaf641a2ebe32919952df');
-INSERT INTO "audit_log" VALUES(2,1799480658,'uid 0','host','submit records for task 0xf036acfe2d896b1f7ca071fb56610deff0860a52c65c125f1a5800ee6741809b',NULL,NULL,NULL,'done',NULL,'92f86a92b92a4cc3804bc34ade4ac015','0xb7c0f458df5f62bb0f34591f888395cede5ef919fdab5d3431fc39c649958874','0x3e174187263461d39800ca40d386a75c397f280bc8beaf641a2ebe32919952df','0xa314c035018f893343436c3fbcf98a7994ce250b99252c429adfcb29fada11f9');
-INSERT INTO "audit_log" VALUES(3,1799480660,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'started',NULL,'34fdf13083894ec39c8d42e8a17d39a9','0x330c886b770e2e76f19e6ec09c58b2f5eea2ab2b4750b377077172b9cfd1f744','0xa314c035018f893343436c3fbcf98a7994ce250b99252c429adfcb29fada11f9','0x09041fb8bba7e860106794f49bb4050c8b3060122bb997bf09b4d852c117eafb');
-INSERT INTO "audit_log" VALUES(4,1799480660,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'done',NULL,'e8dbff0b27e542569c89f4488f82dc3e',NULL,'0x09041fb8bba7e860106794f49bb4050c8b3060122bb997bf09b4d852c117eafb','0x967d406dc6d561d0629c2f7d232567c2fa061be768a711dcbafffa51f6f80a91');
+INSERT INTO "audit_log" VALUES(1,1799492056,'uid 0','host','submit records for task 0xf036acfe2d896b1f7ca071fb56610deff0860a52c65c125f1a5800ee6741809b',NULL,NULL,NULL,'started',NULL,'375abb0ebf904804884176ff5c22ac79','0xf246a1376948161147538e7b833e29504ca0ec609013ebb280e7e506af915cca','0x0000000000000000000000000000000000000000000000000000000000000000','0xa69172180a790cc8139ca707d8d80bfa03213c491b7bbc7e5ed371dcc54498cf');
+INSERT INTO "audit_log" VALUES(2,1799492056,'uid 0','host','submit records for task 0xf036acfe2d896b1f7ca071fb56610deff0860a52c65c125f1a5800ee6741809b',NULL,NULL,NULL,'done',NULL,'23e23c0ad8e54e63946f907ac8f337ee','0xb7c0f458df5f62bb0f34591f888395cede5ef919fdab5d3431fc39c649958874','0xa69172180a790cc8139ca707d8d80bfa03213c491b7bbc7e5ed371dcc54498cf','0x8a26e0d4eb64a11964f92118dfb32cd7ea5df4665464bf1662afbe48783865ef');
+INSERT INTO "audit_log" VALUES(3,1799492057,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'started',NULL,'6b4c749b5cdd4e4487b403b16e401112','0x330c886b770e2e76f19e6ec09c58b2f5eea2ab2b4750b377077172b9cfd1f744','0x8a26e0d4eb64a11964f92118dfb32cd7ea5df4665464bf1662afbe48783865ef','0x9ab9d0466fe0d3846dcc903ee3ac5cc404f76dba5370b7c0315a94c6096ed99b');
+INSERT INTO "audit_log" VALUES(4,1799492057,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'done',NULL,'0b9df43c4d524b469f98228cdc4fc274',NULL,'0x9ab9d0466fe0d3846dcc903ee3ac5cc404f76dba5370b7c0315a94c6096ed99b','0x9ce86d3b2855277931b8b92a35ae3c0a35684400691db83df91c0e92b7705772');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -56,12 +56,12 @@ CREATE TABLE sent_notices (
 	day BIGINT NOT NULL, 
 	PRIMARY KEY (digest)
 );
-CREATE INDEX ix_audit_log_principal ON audit_log (principal);
-CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
 CREATE INDEX ix_audit_log_node ON audit_log (node);
+CREATE INDEX ix_audit_log_principal ON audit_log (principal);
 CREATE INDEX ix_audit_log_task ON audit_log (task);
-CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
+CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
 CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
+CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
 DELETE FROM "sqlite_sequence";
 COMMIT;
 PRAGMA user_version = 0;

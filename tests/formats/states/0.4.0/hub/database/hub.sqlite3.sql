@@ -32,9 +32,9 @@ CREATE TABLE api_tokens (
 	issuers JSON NOT NULL, 
 	UNIQUE (secret_hash)
 );
-INSERT INTO "api_tokens" VALUES(1799480609,'the hub',NULL,1,'1fd4a8015faccba2ae850f6c9c6fb8ee9f4a7c65499034e61a34df5fd292b295','first admin','admin',NULL,NULL,1807256609,'[]');
-INSERT INTO "api_tokens" VALUES(1799480609,'the hub',NULL,2,'79f3209419b070e8b962d8614eb00d5b8c5a53a88237bfa5c28661d47f88a878','first auditor','auditor',NULL,NULL,1807256609,'[]');
-INSERT INTO "api_tokens" VALUES(1799480610,'the hub',NULL,3,'4877be596d0bd93626335775a3a69aa2baa67372aebb51f0cb301d89ca7838a3','coordinator','coordinator',NULL,NULL,1807256610,'[]');
+INSERT INTO "api_tokens" VALUES(1799492040,'the hub',NULL,1,'0a9e29b35f766cc1e37efd92222c6211651fbc318bc6fe6b052242221e1d9ee7','first admin','admin',NULL,NULL,1807268040,'[]');
+INSERT INTO "api_tokens" VALUES(1799492040,'the hub',NULL,2,'7c518bc7ba64fd3e27e90fd5ebd4b27c128d00f60398f55f36d8bb67737b1f96','first auditor','auditor',NULL,NULL,1807268040,'[]');
+INSERT INTO "api_tokens" VALUES(1799492040,'the hub',NULL,3,'36da2366e0f255ade7f20f366fb6d364e5f5e805e4afc6f0b50724d65c53d8d1','coordinator','coordinator',NULL,NULL,1807268040,'[]');
 CREATE TABLE audit_check (
 	begun_unix_s BIGINT NOT NULL, 
 	checked_rows BIGINT NOT NULL, 
@@ -72,11 +72,11 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1799480609,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'2b3f67f01e914e148a7166dfd00f765e',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0xae78bb4f16d4fae5309a3a48acc47c32164fcc42d7e07c119398c40ff9318c7f');
-INSERT INTO "audit_log" VALUES(2,1799480609,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'0ca45a3b225d4d06950be2bb83965d46',NULL,'0xae78bb4f16d4fae5309a3a48acc47c32164fcc42d7e07c119398c40ff9318c7f','0x7486e9d914f8bbff56dc57a9e3ee8a7d9d3c7f065cbfff5dd279f8e3df99ff15');
-INSERT INTO "audit_log" VALUES(3,1799480610,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'d374bee14f554bcd80d66b431e3d2b7d',NULL,'0x7486e9d914f8bbff56dc57a9e3ee8a7d9d3c7f065cbfff5dd279f8e3df99ff15','0xa154dbf5677ec359bf2dd12ffb87b991df05c3249bc21912c8bc8f8f703a3177');
-INSERT INTO "audit_log" VALUES(4,1799480610,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'98e69de66e994bc4b3baaea1d88e6bc2',NULL,'0xa154dbf5677ec359bf2dd12ffb87b991df05c3249bc21912c8bc8f8f703a3177','0xb5b1be4dbf9d07d358f1223252122e22975f091f56aaeac3e225e95a6ed6cc89');
-INSERT INTO "audit_log" VALUES(5,1799480611,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'65f14fa8f6bc43898b8dc9c5111d752e',NULL,'0xb5b1be4dbf9d07d358f1223252122e22975f091f56aaeac3e225e95a6ed6cc89','0xd73456fe0863fd511e2a0d06884cd447c96d06a99bfae246569e0f16a3ad888f');
+INSERT INTO "audit_log" VALUES(1,1799492039,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'5cfb70c3f927433fa35bca887a4db3fb',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0xd1ae98f0b3865f57baf31388cff1e2b5730ac723b927d00e476c780053e0f509');
+INSERT INTO "audit_log" VALUES(2,1799492040,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'5369b6744a34449b80fc5a75457c690b',NULL,'0xd1ae98f0b3865f57baf31388cff1e2b5730ac723b927d00e476c780053e0f509','0x04b37cc092e69d80f7a00d7d6f665295f83ccb560f102dab8aee6d52adf3c4b6');
+INSERT INTO "audit_log" VALUES(3,1799492040,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'978adfdd81764745a038dbe18597cfeb',NULL,'0x04b37cc092e69d80f7a00d7d6f665295f83ccb560f102dab8aee6d52adf3c4b6','0x4641999e60f2157527e44c3e2a7efeccaa01aa107524bcce9e281e521efbe5a9');
+INSERT INTO "audit_log" VALUES(4,1799492040,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'cbbe3e1204384027b5963509906a2163',NULL,'0x4641999e60f2157527e44c3e2a7efeccaa01aa107524bcce9e281e521efbe5a9','0x9ba3828fd8bb4c5b6b86e0894445c2867fdc796aaeffb3e1b5818b54fb47681b');
+INSERT INTO "audit_log" VALUES(5,1799492041,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'1af9d4c3183242ce92307a05004287e6',NULL,'0x9ba3828fd8bb4c5b6b86e0894445c2867fdc796aaeffb3e1b5818b54fb47681b','0xe22329f70fb1812c43ef08ac59743c83600959c5f390d01630b99848a27f0715');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -90,14 +90,14 @@ CREATE TABLE chain_blocks (
 	hash VARCHAR(66) NOT NULL, 
 	PRIMARY KEY (number)
 );
-INSERT INTO "chain_blocks" VALUES(1,'0x029893c1f46928c7513e25bc376ee26b5e679285376c6ddedbd0f46c2b8d4f7a');
-INSERT INTO "chain_blocks" VALUES(2,'0x62bef05266340af5f69e0f9099339623757ddf0d04056970e50ab41981863b3d');
-INSERT INTO "chain_blocks" VALUES(3,'0xc898aad12295cfcac81176f9566390ea8fa120dbd2a8c1597e38a0fcadbb30eb');
-INSERT INTO "chain_blocks" VALUES(4,'0x4f35409a75e8d40b98c4d80985df09f8293bcf4af65cdecd88baceece00776bb');
-INSERT INTO "chain_blocks" VALUES(5,'0xada32baf0abf7548e3715c82e4dbb9b129700c092cc96a5b51f46df33f520d29');
-INSERT INTO "chain_blocks" VALUES(6,'0x1b34398f7af1088ba293b9517aa4b19d7b30c24a6d1878f2911df43c023fbfb0');
-INSERT INTO "chain_blocks" VALUES(7,'0x1ccfe3100ec5f8cb929ad89f8ad8c7722c8a0395ad7fc61952d33cbf68fd8a90');
-INSERT INTO "chain_blocks" VALUES(8,'0x00f8ff68c4daede145076467dfb61c7429d6516c7fdcff3609fc6793d14e3262');
+INSERT INTO "chain_blocks" VALUES(1,'0x36b21512912143bdacb8f1e150c17acc839421b062f9f4bffc9c49cb17224c58');
+INSERT INTO "chain_blocks" VALUES(2,'0xee01baaba816c1a8122a7e731d2e03ef128d96027c5be5dcc06771dda4555cdd');
+INSERT INTO "chain_blocks" VALUES(3,'0x1d75001c4235fb91d43dd96ac89c6fecfe373783e88d64d3408e1740be8a1ad9');
+INSERT INTO "chain_blocks" VALUES(4,'0xfd69c3e0d1cd21116a133f5fe90b6901bab8696c9564b6bcd3d08ec46be10bd4');
+INSERT INTO "chain_blocks" VALUES(5,'0xb97e73eb1f6257530d75a0b1f929ce0f26fb4add31ff0ee9ac86c592e29e007c');
+INSERT INTO "chain_blocks" VALUES(6,'0x78b4574d876efad04cfd8a141f77ac84ca1d88323a9ad36f712a3d464bb94c43');
+INSERT INTO "chain_blocks" VALUES(7,'0x5cd545eacc8b8ba1b7553a7a9a6fca254474d31b7e5f56db289248d56d7d982f');
+INSERT INTO "chain_blocks" VALUES(8,'0x517a0f59f14958ce029aa1c7e0074b58474135585424fb51722c7135bdecf201');
 CREATE TABLE chain_cursor (
 	id BIGINT NOT NULL, 
 	number BIGINT NOT NULL, 
@@ -107,7 +107,7 @@ CREATE TABLE chain_cursor (
 	final_number BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-INSERT INTO "chain_cursor" VALUES(1,8,'0x00f8ff68c4daede145076467dfb61c7429d6516c7fdcff3609fc6793d14e3262','0x1ccfe3100ec5f8cb929ad89f8ad8c7722c8a0395ad7fc61952d33cbf68fd8a90',1799480611,8);
+INSERT INTO "chain_cursor" VALUES(1,8,'0x517a0f59f14958ce029aa1c7e0074b58474135585424fb51722c7135bdecf201','0x5cd545eacc8b8ba1b7553a7a9a6fca254474d31b7e5f56db289248d56d7d982f',1799492040,8);
 CREATE TABLE chain_documents (
 	kind VARCHAR(20) NOT NULL, 
 	"key" VARCHAR(100) NOT NULL, 
@@ -117,7 +117,7 @@ CREATE TABLE chain_documents (
 	PRIMARY KEY (kind, "key", block)
 );
 INSERT INTO "chain_documents" VALUES('council','',1,2,'{"changed_block":1,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":null,"pay_weights_percent":{}}');
-INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":"0x5432bBd5184c8E061Ee034a29027dc71AD9F9Ce5","pay_weights_percent":{}}');
+INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":"0x6A1b773b12197a03897707c20fdc609DAaD64890","pay_weights_percent":{}}');
 CREATE TABLE chain_labels (
 	label VARCHAR(20) NOT NULL, 
 	value VARCHAR(100) NOT NULL, 
@@ -191,8 +191,8 @@ CREATE TABLE event_stream (
 	node VARCHAR(42), 
 	facts JSON NOT NULL
 );
-INSERT INTO "event_stream" VALUES(1,1799480611,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
-INSERT INTO "event_stream" VALUES(2,1799480611,'council.helper_named',NULL,NULL,NULL,'{"helper": "0x5432bBd5184c8E061Ee034a29027dc71AD9F9Ce5"}');
+INSERT INTO "event_stream" VALUES(1,1799492041,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
+INSERT INTO "event_stream" VALUES(2,1799492041,'council.helper_named',NULL,NULL,NULL,'{"helper": "0x6A1b773b12197a03897707c20fdc609DAaD64890"}');
 CREATE TABLE flower_runs (
 	id INTEGER NOT NULL, 
 	task BIGINT NOT NULL, 
@@ -447,29 +447,29 @@ CREATE TABLE worker_lease (
 	expires_unix_s BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-CREATE INDEX ix_audit_log_principal ON audit_log (principal);
-CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
 CREATE INDEX ix_audit_log_node ON audit_log (node);
+CREATE INDEX ix_audit_log_principal ON audit_log (principal);
 CREATE INDEX ix_audit_log_task ON audit_log (task);
-CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
+CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
 CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
+CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
 CREATE INDEX ix_grants_token ON grants (token);
+CREATE UNIQUE INDEX ix_chain_documents_current ON chain_documents (kind, "key") WHERE replaced_block IS NULL;
 CREATE INDEX ix_chain_documents_block ON chain_documents (block);
 CREATE INDEX ix_chain_documents_replaced ON chain_documents (replaced_block) WHERE replaced_block IS NOT NULL;
-CREATE UNIQUE INDEX ix_chain_documents_current ON chain_documents (kind, "key") WHERE replaced_block IS NULL;
-CREATE INDEX ix_chain_labels_block ON chain_labels (block);
 CREATE INDEX ix_chain_labels_key ON chain_labels (label, "key");
+CREATE INDEX ix_chain_labels_block ON chain_labels (block);
+CREATE INDEX ix_outbox_status ON outbox (status);
 CREATE INDEX ix_outbox_round ON outbox (task, round);
 CREATE INDEX ix_outbox_block_number ON outbox (block_number);
-CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
 CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
-CREATE INDEX ix_outbox_status ON outbox (status);
+CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
 CREATE INDEX ix_transactions_slot ON transactions (sender, nonce);
 CREATE INDEX ix_event_stream_round ON event_stream (task, round);
 CREATE INDEX ix_enrolments_node ON enrolments (node);
 CREATE INDEX ix_withdrawals_node ON withdrawals (node);
-CREATE INDEX ix_idempotency_keys_claimed_unix_s ON idempotency_keys (claimed_unix_s);
 CREATE INDEX ix_idempotency_keys_account ON idempotency_keys (account);
+CREATE INDEX ix_idempotency_keys_claimed_unix_s ON idempotency_keys (claimed_unix_s);
 CREATE INDEX ix_flower_runs_round ON flower_runs (task, round);
 CREATE INDEX ix_sessions_token ON sessions (token);
 CREATE INDEX ix_sessions_user ON sessions (user);

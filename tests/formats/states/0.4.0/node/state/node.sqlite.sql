@@ -16,7 +16,7 @@ CREATE TABLE failures (
     failed_at TEXT NOT NULL,
     PRIMARY KEY (task, round, stage)
 ) WITHOUT ROWID;
-INSERT INTO "failures" VALUES(1,1,'train','too_late','the phase had ended','2027-01-09T07:43:32.360Z');
+INSERT INTO "failures" VALUES(1,1,'train','too_late','the phase had ended','2027-01-09T10:54:01.665Z');
 CREATE TABLE refused_bundles (
     digest TEXT PRIMARY KEY,
     messages INTEGER NOT NULL,
