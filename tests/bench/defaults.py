@@ -107,7 +107,7 @@ def _measure_risks() -> Iterator[Row]:
 
 def _measure_swapped() -> Iterator[Row]:
     noticed = {}
-    for prevalence in (0.1, 0.5):
+    for prevalence in (0.1, 0.2, 0.5):
         for seed in SEEDS:
             rows = [
                 row | {"site": "ab"[at % 2]}

@@ -16,8 +16,8 @@ from contracts.task.label_shares import LABEL_SHARES, MIN_SHARE
 
 Shift = Mapping[str, Sequence[float]]
 """What is added to a bias, or to the first column of a matrix, by the tensor's name."""
-MAX_ODDS_RATIO = 12
-"""A voter overlooks this factor between a risk model's prevalence and its own. Swapped labels give more."""
+MAX_ODDS_RATIO = 30
+"""A voter overlooks this factor between a model's odds and its own. The four heart hospitals differ by 24."""
 
 
 def compute_shares(counts_S: NDArray[np.float64], noise_std: float = 0) -> list[float]:
