@@ -145,7 +145,7 @@ class VoterMetric(MetricValue):
 
     @property
     def verdict(self) -> TrivialVerdict | None:
-        """How the model compares with the trivial answer, if that is known."""
+        """The verdict against the trivial answer, if that is known."""
         if self.trivial is None:
             return None
         return judge(self.name, self.value, self.low, self.high, self.trivial)

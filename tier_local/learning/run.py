@@ -174,7 +174,7 @@ class Run:
 
     @property
     def warnings(self) -> list[str]:
-        """What every result of the run states, such as that it is unfinished."""
+        """The warnings that every result of the run carries, such as that it is unfinished."""
         return self._contents.list_warnings()
 
     @property

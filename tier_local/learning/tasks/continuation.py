@@ -1,4 +1,4 @@
-"""What a draft with `start_from` keeps of the earlier task's data settings, whatever its kind."""
+"""The earlier task's data settings that a draft with `start_from` keeps, whatever its kind."""
 
 from collections.abc import Callable, Mapping
 from typing import Any

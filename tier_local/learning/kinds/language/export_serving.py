@@ -1,4 +1,4 @@
-"""What a server needs to respond as the validated model did: a request's fields, and its command line.
+"""The request fields and command line with which a server responds as the validated model did.
 
 vLLM's rules are from vllm-project/vllm at be2de711: `vllm/lora/peft_helper.py` (DoRA and the rank),
 `vllm/lora/utils.py` (the tensors' names), `vllm/config/lora.py` (the ranks) and `vllm/config/model.py`
