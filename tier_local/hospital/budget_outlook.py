@@ -20,7 +20,7 @@ from tier_local.site.policy.task_review import Facts, Risk
 
 
 class RemainingBudget(BaseModel):
-    """What some patients will have left. `epsilon` is the highest total among them after the task.
+    """The remaining budget of some patients. `epsilon` is their highest total after the task.
 
     `further_tasks` is the number of tasks like it that still fit, counted up to 100. `patients` is null for
     anyone who has been in no private task; for a task that protects records, it stands for everybody.
@@ -32,7 +32,7 @@ class RemainingBudget(BaseModel):
 
 
 class RetrainingOutlook(BaseModel):
-    """What will remain of the patients' budgets once a task, and all approved ones, have spent all they may.
+    """The patients' remaining budgets once a task, and all approved ones, have spent all they may.
 
     `groups` has the patients who can afford the task, those with the least room first: the patients of
     `dataset`, or if that is null, those of earlier tasks. `pending_tasks` are approved but have not begun,
@@ -78,7 +78,7 @@ class RetrainingOutlook(BaseModel):
 
 @dataclass(frozen=True)
 class BudgetOutlook:
-    """What a private task means for a hospital's privacy budget.
+    """The effect of a private task on a hospital's privacy budget.
 
     Attributes:
         coverage: For whom the budget suffices, as the end of a sentence about it.

@@ -27,7 +27,7 @@ from tier_local.site.policy.egress import EgressRow, PrivacyEvent, select_events
 from tier_local.site.policy.schema import Policy
 
 MAX_FURTHER_TASKS = 100
-"""Where `PatientBudgets.count_remainders` stops counting."""
+"""The highest count that `PatientBudgets.count_remainders` returns."""
 
 
 class PlannedTask(NamedTuple):
