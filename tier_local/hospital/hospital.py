@@ -50,14 +50,15 @@ from tier_local.hospital.round_forecast import update_forecast
 from tier_local.hospital.summary import TaskSummary
 from tier_local.hospital.tasks import HospitalTask, InboxView
 from tier_local.learning.data.mapping import NO_MAPPING, SiteMapping
+from tier_local.learning.data.patient_ids import parse_patient
 from tier_local.learning.data.records import (
     HELDOUT_FILE,
     RECORD_FILES,
     TRAINING_FILE,
+    InvalidRecordError,
     Record,
     hash_record_files,
     hash_record_lines,
-    is_plain_patient_id,
 )
 from tier_local.learning.data.rejected import REJECTED_FILE
 from tier_local.learning.evaluation.calibration import Calibration
@@ -965,8 +966,10 @@ class Hospital:
         if not (selected or patients):
             raise bad_input("select a patient, or a record by its content or its line number")
         for number, identifier in enumerate(patients, 1):
-            if not is_plain_patient_id(identifier.strip()):
-                raise bad_input(f"patient {number}: give only the identifier, without quotation marks")
+            try:
+                parse_patient(identifier)
+            except InvalidRecordError as error:
+                raise bad_input(f"entry {number} of the patients: {error}") from None
         datasets = {
             name: list(self._open(folder).read_all())
             for name, folder in self.settings.find_datasets().items()
@@ -991,7 +994,8 @@ class Hospital:
             not_found = hashes.difference(*stored.values())
             ledger.link_patients(present)
             by_patient = {
-                each: ledger.find_patient_records(each) for each in map(ledger.hash_patient, patients)
+                each: ledger.find_patient_records(each)
+                for each in chain.from_iterable(map(ledger.find_patient_hashes, patients))
             }
             # A row's hash changes with a task's columns, so all of somebody's rows stand for the person.
             emptied = ledger.find_emptied_patients(selected, datasets.values(), hashes)
@@ -1000,6 +1004,7 @@ class Hospital:
             if not dry_run:
                 ledger.withdraw(hashes | emptied, int(time.time()))
                 ledger.withdraw_patients(by_patient, int(time.time()))
+                ledger.recall(present, int(time.time()))
             uses = ledger.find_uses(hashes)
         if not dry_run:
             delete_checkpoints(self.settings.state_folder)
@@ -1142,7 +1147,9 @@ class Hospital:
             if not identifiers and ledger.has_withdrawn_patients():
                 message = "patients have withdrawn, so the file needs a patient column to leave them out"
                 raise MachineStateError(message, "no_patient_column")
-            return list(map(ledger.hash_patient, identifiers))
+            for folder in self.settings.find_datasets().values():
+                ledger.recall(self._open(folder).read_all(), int(time.time()))
+            return list(map(cache(ledger.hash_patient), identifiers))
 
     def _require_delivered(self, spec: TaskSpec) -> None:
         """Raise while the node owes the site a model, because the one that it has may be outdated."""

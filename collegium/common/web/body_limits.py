@@ -13,6 +13,8 @@ MAX_VALUES = 10_000
 """Maximum number of JSON values. Each unknown field costs time as a separate validation error."""
 LARGE_BODY_LIMIT_BYTES, LARGE_MAX_VALUES = 4 << 20, 250_000
 """For status reports, and validation reports with 300 hospitals and subgroups that use all risk bins."""
+LIST_BODY_LIMIT_BYTES, LIST_MAX_VALUES = 32 << 20, 500_000
+"""For a hospital's lists of patients or records."""
 
 
 async def read_body(request: Request, limit_bytes: int, max_values: int = MAX_VALUES) -> bytes:

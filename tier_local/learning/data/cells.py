@@ -12,7 +12,7 @@ from contextlib import suppress
 from decimal import Decimal
 from typing import Any
 
-from tier_local.learning.data.records import InvalidRecordError, is_plain_patient_id, normalize_patient_id
+from tier_local.learning.data.records import InvalidRecordError
 
 NULL_CELLS = ("NULL", "NaN", "nan", "<NA>", "\\N")
 """CSV cells that mean a missing value. "None" and "N/A" are not listed: they can be real labels."""
@@ -25,6 +25,10 @@ _RARE_SPELLING = 0.1
 """A label's spelling is merged into the most common one if it is less frequent than this ratio."""
 MAX_MAGNITUDE = 1e18
 """The square of a larger number could overflow float32."""
+
+
+class RoundedNumber(float):
+    """A number with more digits than its file's type can hold. It is no identifier."""
 
 
 def parse_cell(value: Any) -> Any:
@@ -131,13 +135,6 @@ def has_value(value: object) -> bool:
     if isinstance(value, str):
         return bool(value.strip())
     return value is not None and not (isinstance(value, float | Decimal) and math.isnan(value))
-
-
-def parse_patient(value: Any) -> str:
-    """Return the identifier in a patient column's cell. Raises `InvalidRecordError`."""
-    if not is_plain_patient_id(patient := normalize_patient_id(parse_text("patient", value))):
-        raise InvalidRecordError("patient", "empty, or not a plain identifier")
-    return patient
 
 
 def normalize_label(text: object) -> str:

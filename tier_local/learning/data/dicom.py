@@ -2,7 +2,6 @@
 
 import io
 import logging
-import re
 import warnings
 import zlib
 from collections.abc import Iterator
@@ -20,10 +19,10 @@ from pydicom.pixels.utils import pixel_array
 
 from contracts.task.images import IntensityWindow, Modality, PixelScale
 from tier_local.learning.data.image_files import MAX_FILE_BYTES
+from tier_local.learning.data.patient_ids import parse_patient
 from tier_local.learning.data.pixels import MAX_PIXELS, Pixels, apply_window
 from tier_local.learning.data.records import InvalidRecordError
 
-_PLACEHOLDER_ID = re.compile(r"anon(ymous|ymi[sz]ed)?|unknown|none|removed", re.IGNORECASE)
 _IMPLIED_SYNTAXES = {
     (True, True): uid.ImplicitVRLittleEndian,
     (False, True): uid.ExplicitVRLittleEndian,
@@ -37,10 +36,8 @@ logging.getLogger("pydicom").propagate = False
 def read_patient_id(data: bytes) -> str | None:
     """Return a file's `PatientID`; None if it has none or a placeholder, or is unreadable."""
     with suppress(InvalidRecordError), _open("", data) as dataset:
-        if (patient := str(dataset.get("PatientID") or "").strip()) and not _PLACEHOLDER_ID.fullmatch(
-            patient
-        ):
-            return patient
+        parse_patient(patient := str(dataset.get("PatientID") or "").strip())
+        return patient
     return None
 
 

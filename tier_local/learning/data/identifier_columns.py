@@ -13,7 +13,8 @@ from tier_local.learning.data.cells import parse_category
 from tier_local.learning.data.disclosure import MIN_PATIENTS, Tally
 from tier_local.learning.data.identifiers import match_patterns
 from tier_local.learning.data.layout import Header, Layout, get_nested
-from tier_local.learning.data.records import InvalidRecordError, normalize_patient_id
+from tier_local.learning.data.patient_ids import normalize_patient_id
+from tier_local.learning.data.records import InvalidRecordError
 from tier_local.learning.data.row_files import RowFile
 
 # These match the result of `split_words`.

@@ -17,11 +17,10 @@ from abc import abstractmethod
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property, lru_cache
 from pathlib import Path
 from typing import Annotated, Any, Literal, NamedTuple, TypeVar
-from uuid import UUID
 
 from pydantic import BaseModel, ConfigDict, Field, StrictStr, ValidationError
 
@@ -108,6 +107,17 @@ class Record:
     def owner(self) -> bytes:
         """A short key for the record's patient or, if it names none, for its identity."""
         return self.patient or hashlib.sha256(self.identity.encode()).digest()
+
+    def normalize(self, form: Literal["NFC", "NFD"]) -> "Record":
+        """Return the record with composed or decomposed accents; itself if that changes nothing."""
+        messages = tuple(
+            each if text == each.content else Message(role=each.role, content=text)
+            for each in self.messages
+            for text in [unicodedata.normalize(form, each.content)]
+        )
+        fields = normalize_accents(self.fields, form)
+        is_same = (messages, fields) == (self.messages, self.fields)
+        return self if is_same else replace(self, messages=messages, fields=fields)
 
     def get_unit_id(self, unit: PrivacyUnit) -> bytes:
         """Return the bytes that all records of one unit of privacy share.
@@ -432,25 +442,16 @@ def load_json(field: str, text: str | bytes) -> Any:
     return json.loads(text, object_pairs_hook=build_object)
 
 
-def normalize_patient_id(identifier: str) -> str:
-    """Return a patient's identifier without the parts that depend on how it was exported."""
-    # Invisible format characters, such as a byte order mark, come with copied text and joined files.
-    identifier = "".join(each for each in identifier if unicodedata.category(each) != "Cf")
-    identifier = unicodedata.normalize("NFKC", identifier).casefold().strip()
-    identifier = re.sub(r"^(.*/)?patient/|/_history/[^/]*$", "", identifier).strip()
-    identifier = identifier.removeprefix("urn:uuid:").strip()
-    if re.fullmatch(r"\{?[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}\}?", identifier):
-        identifier = UUID(identifier).hex
-    # Only the groups of an NHS number: elsewhere, 1-23 and 12-3 can be two people.
-    identifier = re.sub(r"^([0-9]{3})[ \u2010-]([0-9]{3})[ \u2010-]?([0-9]{4})$", r"\1\2\3", identifier)
-    # Excel drops a number's leading zeros, pandas appends ".0", and a SQL decimal ".00".
-    number = re.fullmatch(r"([0-9]+)(\.0+)?", identifier)
-    return (number[1].lstrip("0") or "0") if number else identifier
-
-
-def is_plain_patient_id(identifier: str) -> bool:
-    """Return whether a text is one identifier, and not a CSV row or an unresolved FHIR reference."""
-    return identifier.isprintable() and re.fullmatch(r'[^#?",;]+', identifier) is not None
+def normalize_accents(value: Any, form: Literal["NFC", "NFD"] = "NFC") -> Any:
+    """Return a cell with all its texts and keys in one Unicode normal form. A file's bytes stay."""
+    if isinstance(value, str):
+        is_file = type(value) is not str and "\0" in value
+        return value if value.isascii() or is_file else unicodedata.normalize(form, value)
+    if isinstance(value, dict):
+        return type(value)(
+            {normalize_accents(name, form): normalize_accents(part, form) for name, part in value.items()}
+        )
+    return [normalize_accents(part, form) for part in value] if isinstance(value, list) else value
 
 
 def _normalize(value: Any) -> Any:

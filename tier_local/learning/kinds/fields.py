@@ -11,11 +11,12 @@ from typing import Any, Self
 from contracts.sanitize import join_names
 from contracts.task.data import ModuleData
 from tier_local.common.errors import InvalidInputError
-from tier_local.learning.data.cells import has_value, parse_category, parse_patient
+from tier_local.learning.data.cells import has_value, parse_category
 from tier_local.learning.data.image_files import ImageFile
 from tier_local.learning.data.image_scale import IMAGE_KINDS
 from tier_local.learning.data.image_table import DICOM_PATIENT, ImageTable, encode_file
 from tier_local.learning.data.layout import Converter, Header, Layout, describe_columns, get_nested
+from tier_local.learning.data.patient_ids import parse_patient
 from tier_local.learning.data.records import InvalidRecordError
 from tier_local.learning.data.row_files import BinaryText, Row, RowFile
 from tier_local.learning.data.series import CONCEPT, collect_series

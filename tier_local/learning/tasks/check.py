@@ -23,11 +23,11 @@ from contracts.task.data import Data, get_strata, predicts_risk
 from contracts.task.privacy import PrivacyUnit
 from tier_local.common.errors import DataLeftOutError, InvalidInputError, explain_os_error
 from tier_local.common.files import make_output_folder
-from tier_local.learning.data.cells import parse_patient
 from tier_local.learning.data.dictionary_check import DictionaryCheck, refuse_contradictions
 from tier_local.learning.data.identifiers import Detector, count_identifiers, match_patterns
 from tier_local.learning.data.layout import PATIENT_COLUMNS, Header, Layout
 from tier_local.learning.data.mapping import NO_MAPPING, SiteMapping
+from tier_local.learning.data.patient_ids import parse_patient
 from tier_local.learning.data.records import (
     HELDOUT_FILE,
     RECORD_FILES,

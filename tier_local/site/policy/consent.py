@@ -18,10 +18,12 @@ import hmac
 import json
 import os
 import sqlite3
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import astuple, dataclass, replace
+from functools import cached_property
+from itertools import chain
 from pathlib import Path
 from typing import Literal, NamedTuple, Self
 
@@ -30,7 +32,8 @@ from contracts.digests import sha256_digest
 from contracts.job import JobKind
 from tier_local.common.errors import PolicyRefusalError
 from tier_local.common.rules import Rule
-from tier_local.learning.data.records import Record, normalize_patient_id
+from tier_local.learning.data.patient_ids import list_earlier_spellings, normalize_patient_id
+from tier_local.learning.data.records import Record
 from tier_local.site.policy.marks import MARKS_FOLDER, Mark, Marks
 
 Use = JobKind | Literal["personalize"]
@@ -40,7 +43,7 @@ _KEY_BYTES = 32
 _HASH_BYTES = 16
 _LOCK_TIMEOUT_S = 60.0
 _PATIENT_HASH_VERSION = 2
-"""Raise it when `normalize_patient_id` changes, because earlier opt-outs may then match nobody."""
+"""Raise it if `list_earlier_spellings` cannot cover a change of `normalize_patient_id`."""
 _MARKED_COLUMNS = {
     "key": "fingerprint",
     "withdrawn": "hash",
@@ -107,6 +110,7 @@ class ConsentLedger:
         self._database, self._key = database, key
         self._key_id = self.keyed_hash(b"key id")
         self._added: dict[str, set[bytes]] = {table: set() for table in _MARKED_COLUMNS}
+        self._stored_patients = set[bytes]()
 
     def hash_records(self, records: Iterable[Record]) -> set[bytes]:
         """Return the HMACs that identify patient records in the consent database."""
@@ -124,12 +128,7 @@ class ConsentLedger:
             )
         if not (withdrawn := self.withdrawn_hashes()):
             return records
-        # A row may have been withdrawn before its table had a patient column.
-        return [
-            each
-            for each in records
-            if withdrawn.isdisjoint((each.patient, self._hash(each), self._hash_without_patient(each)))
-        ]
+        return [each for each in records if withdrawn.isdisjoint(self._list_hashes(each))]
 
     def log_use(self, round_info: RoundInfo, records: Sequence[Record], now_unix_s: int) -> None:
         """Store the keyed hashes of the records that a round used, so that a withdrawal can be traced to it.
@@ -156,15 +155,56 @@ class ConsentLedger:
         """Mark records as withdrawn, by their own hashes or their patients', so no later job uses them."""
         rows = [(each, now_unix_s) for each in hashes]
         self._added["withdrawn"] |= hashes
+        vars(self).pop("_known_patients", None)
         self._database.executemany("INSERT OR IGNORE INTO withdrawn VALUES (?, ?)", rows)
 
     def hash_patient(self, identifier: str) -> bytes:
         """Return the keyed hash that stands for a patient's identifier in the ledger and the data files."""
-        return self.keyed_hash(b"patient\0" + normalize_patient_id(identifier).encode(errors="surrogatepass"))
+        return self.find_patient_hashes(identifier)[0]
+
+    def find_patient_hashes(self, identifier: str) -> list[bytes]:
+        """Return each hash under which the site knows a patient, or else a new one.
+
+        Releases up to 0.3.0 hashed spellings such as `'007` apart. Such a hash stays in use, with its
+        withdrawal and its budget. Of several, a withdrawn one comes first, and then the one in most tasks.
+        """
+        withdrawn, linked, participations = self._known_patients
+        patient = normalize_patient_id(identifier)
+        is_empty = not (withdrawn or linked or participations or self._stored_patients)
+        hashes = [
+            self.keyed_hash(b"patient\0" + each.encode(errors="surrogatepass"))
+            for each in (patient, *([] if is_empty else list_earlier_spellings(patient)))
+        ]
+
+        def rank(each: bytes) -> tuple[bool, int, bool]:
+            tasks = participations[self.keyed_hash(each)] if participations else 0
+            return each in withdrawn, tasks, each in linked or each in self._stored_patients
+
+        return sorted((each for each in hashes if any(rank(each))), key=rank, reverse=True) or hashes[:1]
+
+    def recall(self, stored: Iterable[Record], now_unix_s: int) -> None:
+        """Prepare to recognize the site's stored records, and their patients, in a later export.
+
+        Readers compose accents, which releases up to 0.3.0 did not. So a withdrawn record's composed form is
+        withdrawn too.
+        """
+        withdrawn, composed = self.withdrawn_hashes(), set[bytes]()
+        for record in stored:
+            self._stored_patients.update([record.patient] if record.patient else [])
+            if withdrawn and (other := record.normalize("NFC")) != record and self._hash(record) in withdrawn:
+                composed.add(self._hash(other))
+        self.withdraw(composed, now_unix_s)
+
+    @cached_property
+    def _known_patients(self) -> tuple[set[bytes], set[bytes], Counter[bytes]]:
+        """The withdrawn hashes, the patients with records, and each participant's number of tasks."""
+        linked = {each for (each,) in self._database.execute("SELECT DISTINCT patient FROM patient_records")}
+        return self.withdrawn_hashes(), linked, Counter(chain(*self.read_participants().values()))
 
     def link_patients(self, records: Iterable[Record]) -> None:
         """Remember to which patient each record belongs, if it names one."""
         rows = [(each.patient, self._hash(each)) for each in records if each.patient is not None]
+        self._stored_patients.update(patient for patient, _ in rows)
         self._database.executemany("INSERT OR IGNORE INTO patient_records VALUES (?, ?)", rows)
 
     def find_patient_records(self, patient: bytes) -> set[bytes]:
@@ -188,6 +228,7 @@ class ConsentLedger:
         """Exclude all present and future records of these patients, given by their keyed hashes."""
         rows = [(each, now_unix_s) for each in patients]
         self._added["withdrawn_patients"].update(each for each, _ in rows)
+        vars(self).pop("_known_patients", None)
         self._database.executemany("INSERT OR IGNORE INTO withdrawn_patients VALUES (?, ?)", rows)
 
     def has_withdrawn_patients(self) -> bool:
@@ -351,6 +392,13 @@ class ConsentLedger:
         if self._key_id not in (hashes := record.ledger_hashes):
             hashes[self._key_id] = self.keyed_hash(record.identity.encode())
         return hashes[self._key_id]
+
+    def _list_hashes(self, record: Record) -> Iterator[bytes | None]:
+        """Yield each hash by which a record can have been withdrawn."""
+        yield record.patient
+        for each in (record, record.normalize("NFD")):
+            # A row may have been withdrawn before its table had a patient column.
+            yield from (self._hash(each), self._hash_without_patient(each))
 
     def _hash_without_patient(self, record: Record) -> bytes:
         # Only a table's row has its patient in its identity.

@@ -24,10 +24,16 @@ from collegium.common.web.audit_context import (
     audit_as,
     set_audit_caller,
 )
+from collegium.common.web.body_limits import (
+    BODY_LIMIT_BYTES,
+    LIST_BODY_LIMIT_BYTES,
+    LIST_MAX_VALUES,
+    MAX_VALUES,
+)
 from collegium.common.web.connections import assign_to_account
 from collegium.common.web.correlation import correlation_id
 from collegium.common.web.errors import ApiError, NotAllowedError, UnauthenticatedError, UnprocessableError
-from collegium.common.web.media_types import JsonRoute
+from collegium.common.web.media_types import JsonRequest, JsonRoute, require_json
 from collegium.common.web.preconditions import apply_etag
 from collegium.common.web.problems import problem_response, to_problem_response
 from collegium.common.web.rate_limiter import AuthFailureLimiter, RateLimiter
@@ -45,9 +51,20 @@ MAX_JOB_WAIT_S = 600
 _JOB_POLL_S = 0.25
 
 
-def create_router(scope: Scope, *, for_reviewers: bool = False, is_rate_limited: bool = True) -> APIRouter:
-    """Return a router whose routes need a token with this scope or, if `for_reviewers`, with `review`."""
-    rules = {"scope": scope, "for_reviewers": for_reviewers, "is_rate_limited": is_rate_limited}
+def create_router(
+    scope: Scope, *, for_reviewers: bool = False, is_rate_limited: bool = True, takes_lists: bool = False
+) -> APIRouter:
+    """Return a router whose routes need a token with this scope or, if `for_reviewers`, with `review`.
+
+    With `takes_lists`, a JSON body may be as large as a hospital's opt-out list.
+    """
+    limits = (LIST_BODY_LIMIT_BYTES, LIST_MAX_VALUES) if takes_lists else (BODY_LIMIT_BYTES, MAX_VALUES)
+    rules = {
+        "scope": scope,
+        "for_reviewers": for_reviewers,
+        "is_rate_limited": is_rate_limited,
+        "body_limits": limits,
+    }
     return APIRouter(
         route_class=type(_ScopedRoute.__name__, (_ScopedRoute,), rules),
         dependencies=[Security(_BEARER, scopes=[scope.value])],
@@ -104,6 +121,7 @@ class _ScopedRoute(JsonRoute):
     scope: Scope
     for_reviewers: bool
     is_rate_limited: bool
+    body_limits: tuple[int, int]
 
     def get_route_handler(self) -> _Handler:
         handle = super().get_route_handler()
@@ -141,6 +159,10 @@ class _ScopedRoute(JsonRoute):
             if unknown := request.query_params.keys() - known:
                 message = f"there is no query parameter {sanitize_excerpt(min(unknown))}"
                 raise UnprocessableError(message, code="invalid_request")
+            if self.body_field is not None:
+                require_json(request := JsonRequest.wrap(request))
+                # Here, because FastAPI would report a body that is too large as unparsable.
+                await request.body(*self.body_limits)
             with translate_errors():
                 return apply_etag(request, await handle(request))
         except CommandError as error:

@@ -144,7 +144,12 @@ class _OperationRoute:
             [each.replace(kind=Parameter.KEYWORD_ONLY) for each in self._declare_parameters()]
         )
         router = create_router(
-            operation.scope, for_reviewers=operation.for_reviewers, is_rate_limited=not operation.is_emergency
+            operation.scope,
+            for_reviewers=operation.for_reviewers,
+            is_rate_limited=not operation.is_emergency,
+            takes_lists=any(
+                isinstance(mark := get_input(each), InBody) and mark.is_personal for each in self._in_body
+            ),
         )
         options = self._declare_response()
         if self._upload is not None:

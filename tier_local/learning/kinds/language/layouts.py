@@ -21,7 +21,7 @@ from contracts.task.data import (
     require_language_data,
 )
 from tier_local.common.errors import InvalidInputError
-from tier_local.learning.data.cells import has_value, match_label, parse_cell, parse_patient, parse_text
+from tier_local.learning.data.cells import has_value, match_label, parse_cell, parse_text
 from tier_local.learning.data.image_scale import store_image
 from tier_local.learning.data.image_table import DICOM_PATIENT, ImageTable
 from tier_local.learning.data.layout import (
@@ -32,6 +32,7 @@ from tier_local.learning.data.layout import (
     get_nested,
     simplify_name,
 )
+from tier_local.learning.data.patient_ids import parse_patient
 from tier_local.learning.data.records import InvalidRecordError
 from tier_local.learning.data.row_files import Row, RowFile
 from tier_local.learning.kinds.fields import convert_to_json

@@ -7,7 +7,7 @@ import pytest
 
 from contracts.task.data import ChatData, ChoicesData
 from tier_local.common.errors import InvalidInputError
-from tier_local.learning.data.records import Message, Record, normalize_patient_id, read_records
+from tier_local.learning.data.records import Message, Record, read_records
 
 CHOICES = ChoicesData(kind="choices", labels=("a", "b"), max_tokens=8)
 CHAT = ChatData(kind="chat", max_tokens=8)
@@ -100,18 +100,3 @@ def test_an_empty_or_missing_file_is_refused(tmp_path: Path) -> None:
         read_records(write(tmp_path, "", ""), CHOICES)
     with pytest.raises(InvalidInputError, match=r"cannot read.*absent\.jsonl"):
         read_records(tmp_path / "absent.jsonl", CHOICES)
-
-
-def test_spellings_of_an_identifier_are_one_patient() -> None:
-    uuid = "0f8fad5b-d9cb-469f-a165-70867728950e"
-    patients = [
-        [uuid, f"Patient/ URN:UUID:{uuid}", f"{{{uuid.upper()}}}", uuid.replace("-", "")],
-        ["mrn7", "Patient/MRN7/_history/2", "Mrn\N{FULLWIDTH DIGIT SEVEN} "],
-        ["099 000 0018", "099-000-0018", "990000018.0", "\ufeff990000018.00"],
-        ["1-23"],
-        ["12-3"],
-    ]
-    found = [each for spellings in patients for each in set(map(normalize_patient_id, spellings))]
-    assert len(found) == len(set(found)) == len(patients)
-    # Registration normalizes twice, and a withdrawal once.
-    assert list(map(normalize_patient_id, found)) == found
