@@ -27,6 +27,8 @@ from tests.support.protocol_examples import TERMS
 from tests.support.replies import decode_success
 from tests.support.task_specs import build_final_model, changed
 from tier_local.hospital.api import API
+from tier_local.hospital.own_models import personalize
+from tier_local.hospital.review import review_task
 from tier_local.site.offers import Inbox
 from tier_local.site.policy.approval import store_offered_task
 
@@ -118,7 +120,7 @@ def test_a_reviewer_approves_and_refuses(console: Console, task: DraftedTask) ->
     console.visit("sepsis")
     console.check(PURPOSE, "aurora", "lactate", "ε = 8", "share_status")
     assert "Expires" not in console.read_printout()
-    summary = hospital.review_task(hospital.find_offer(digest)).summary
+    summary = review_task(hospital, hospital.find_offer(digest)).summary
     expect(page.locator("main dd:visible")).to_have_text(list(summary.values()))
     assert console.count_printed_pages() <= 2
 
@@ -204,7 +206,7 @@ def test_an_operator_sees_what_happened_and_pauses(console: Console, task: Draft
     hospital = console.site.hospital
     decode_success(console.site.request(task, "train"))
     decode_success(console.site.deliver(task.spec, task.initial))
-    result = hospital.personalize(task.spec, task.initial, task.spec.initial_adapter_digest, 1, print)
+    result = personalize(hospital, task.spec, task.initial, task.spec.initial_adapter_digest, 1, print)
     console.sign_in(Scope.OPERATE)
     console.visit("Data sets")
     console.check("400", "lactate")

@@ -22,6 +22,7 @@ from deploy.node.node import NodeInstallation
 from tests.support.deployed import create_installed_consortium
 from tests.support.kind_data import make_table, write_rows
 from tier_local.hospital.hospital import Hospital
+from tier_local.hospital.own_models import describe_final_model, find_results
 from tier_local.hospital.tasks import HospitalTask
 from tier_local.site.policy.approval import replace_policy, without_grants
 from tier_local.site.policy.egress import EgressEvent, read_rows, select_events
@@ -182,14 +183,14 @@ def play_further_task(parties: Parties, folder: Path) -> int:
         parties.wait_for("the model", partial(has_final_model, hospital, spec))
         next(steps)
         parties.run(site, "personalize", spec.digest)
-        run_command("export", str(hospital.find_results(spec.digest)), str(folder / site), cache)
+        run_command("export", str(find_results(hospital, spec.digest)), str(folder / site), cache)
         assert list((folder / site).glob("*.onnx"))
     return next(steps) - 1
 
 
 def has_final_model(hospital: Hospital, spec: TaskSpec) -> bool:
     with suppress(UnknownItemError):
-        return bool(hospital.describe_final_model(spec))
+        return bool(describe_final_model(hospital, spec))
     return False
 
 
@@ -236,7 +237,7 @@ def resume_after_the_end(parties: Parties, spec: TaskSpec) -> None:
 
     parties.run(PAUSER, "resume")
     parties.wait_for("the late model", partial(has_final_model, hospital, spec))
-    assert hospital.describe_final_model(spec).digest == client.task(1).parent_digest
+    assert describe_final_model(hospital, spec).digest == client.task(1).parent_digest
     parties.wait_for("the wait to end", lambda: not any(each.waits for each in client.lifecycle(1).parts))
     parties.run("south", "validate", "1", "--repeat")
     assert client.validation(1).sites == 3

@@ -32,6 +32,7 @@ from tier_global.node.factory import list_database_files, open_node_database
 from tier_global.rounds.stages import Stage
 from tier_global.signer.rules import SignatureLog
 from tier_local.common.network import Network
+from tier_local.hospital.withdrawal import withdraw
 from tier_local.nvflare.provisioning.hospital import render_settings
 from tier_local.site.policy import consent
 
@@ -87,7 +88,7 @@ def _build_hospital(home: Path) -> None:
     (home / "state" / consent.KEY_FILE).write_bytes(b"not a secret".ljust(32, b"."))
     site.join(task, "stays")
     decode_success(site.request(task, "train"))
-    site.hospital.withdraw([], [], [], ["P0-1"], dry_run=False)
+    withdraw(site.hospital, [], [], [], ["P0-1"], dry_run=False)
     site.run("waive", "stays", "--yes")
     site.approve(changed(task.spec, name="without-noise", privacy=None), "stays")
 

@@ -13,6 +13,7 @@ from typing import Any
 from tier_global.node.config import NodeConfig
 from tier_global.node.factory import list_database_files
 from tier_local.hospital.hospital import Hospital
+from tier_local.hospital.registration import list_datasets
 from tier_local.site.policy.consent import open_ledger
 
 FACTS_FILE = "facts.json"
@@ -90,7 +91,7 @@ def read_hospital_facts(home: Path) -> dict[str, Any]:
     return {
         "specs": sorted(spec.digest for spec in hospital.list_offers()),
         "grants": {digest: grant.dataset for digest, grant in hospital.read_policy().grants.items()},
-        "datasets": [[each.name, each.records, each.privacy_waived] for each in hospital.list_datasets()],
+        "datasets": [[each.name, each.records, each.privacy_waived] for each in list_datasets(hospital)],
         "withdrawn": withdrawn,
         "epsilons": [round(each.epsilon, 2) for each in hospital.read_privacy_budget().tasks],
     }

@@ -14,6 +14,7 @@ from tests.support.kind_data import Rows, write_rows
 from tests.support.node_settings import set_settings
 from tests.support.one_hospital import run_request
 from tier_local.common.files import read_spec
+from tier_local.hospital.decisions import approve_task, refuse_task
 from tier_local.hospital.hospital import Hospital
 from tier_local.learning.data.layout import PATIENT_COLUMNS
 from tier_local.learning.tasks.task import Task
@@ -74,7 +75,7 @@ class Site:
         """Register records for a task, waive differential privacy if it has none, and approve all uses."""
         file = task.rows if rows is None else write_rows(self.home / "upload.jsonl", rows)
         if self.hospital.read_policy().approves(task.spec.digest):
-            self.hospital.refuse_task(task.spec.digest)
+            refuse_task(self.hospital, task.spec.digest)
         options = ["--spec", task.file, "--dataset", dataset]
         is_per_record = task.spec.privacy is not None and task.spec.privacy.unit == "record"
         declared = ["--one-row-per-person"] if is_per_record else []
@@ -85,7 +86,7 @@ class Site:
 
     def approve(self, spec: TaskSpec, dataset: str = "default") -> None:
         grant = build_grant(dataset, 1000, get_args(GrantedUse), outside_weights=get_args(OutsideWeights))
-        self.hospital.approve_task(spec, grant)
+        approve_task(self.hospital, spec, grant)
 
     def deliver(self, spec: TaskSpec, model: bytes, digest: str | None = None) -> Meta:
         site = self.hospital.settings.site_file().model_copy(update={"progress_file": self.home / "progress"})

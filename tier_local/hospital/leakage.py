@@ -1,20 +1,30 @@
 """``collegium hospital leakage``. It is no operation: it changes nothing, and also runs without a site."""
 
 import os
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+import weakref
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
-from typing import Annotated, TextIO
+from typing import TYPE_CHECKING, Annotated, TextIO
 
 import typer
 
 from collegium.common.cli.output import CommandResult, bad_input, print_status
 from collegium.common.machine.commands import ConfigOption
+from contracts.task import TaskSpec
 from tier_local.common.compute import ComputeOptions
 from tier_local.common.files import DEFAULT_CACHE, USER_CACHE, mmap_copy, read_spec
 from tier_local.common.report import ADAPTER_FILE
 from tier_local.hospital.hospital import Hospital
+from tier_local.hospital.registration import choose_dataset
 from tier_local.learning.data.records import TRAINING_FILE, read_records
+from tier_local.site.gpu_queue import GpuLease
+from tier_local.site.permit import LocalWork, SitePolicy
+from tier_local.site.policy.resources import select_permitted_device
+
+if TYPE_CHECKING:
+    from tier_local.learning.evaluation.leakage_audit import LeakageAudit
 
 
 def audit_leakage(
@@ -58,8 +68,8 @@ def audit_leakage(
         if spec is None:
             raise bad_input("there is no task to audit: give one with --spec")
         if data is None:
-            dataset = hospital.choose_dataset(spec, dataset)
-            trial = hospital.prepare_audit(spec, dataset, print_status)
+            dataset = choose_dataset(hospital, spec, dataset)
+            trial = prepare_audit(hospital, spec, dataset, print_status)
             source = f"{hospital.settings.name}, data set {dataset}"
         else:
             records, source = read_records(data / TRAINING_FILE, spec.data), str(data)
@@ -70,6 +80,30 @@ def audit_leakage(
         report.truncate(0)
         report.write(render_report(spec, result, source))
     return CommandResult(result.model_dump(mode="json"), f"{summarize_report(result)}\nwrote {out}")
+
+
+def prepare_audit(
+    hospital: Hospital, spec: TaskSpec, dataset: str, progress: Callable[[str], None] = lambda _: None
+) -> "LeakageAudit":
+    """Set up a leakage audit of a task, approved or not, on a data set without withdrawn records.
+
+    It waits for the site's GPU, and holds it for as long as the result exists.
+    """
+    from tier_local.learning.evaluation.leakage_audit import LeakageAudit
+
+    hospital.require_plugin(spec)
+    policy, site = hospital.read_policy(), hospital.settings.site_file()
+    hospital.find_dataset(dataset)
+    permit = SitePolicy(site.with_dataset(dataset)).admit(LocalWork("audit", spec))
+    with ExitStack() as held:
+        lease = held.enter_context(closing(GpuLease()))
+        lease.acquire(site.state_folder, site.local_device, policy.resources, permit.check, progress)
+        device = select_permitted_device(site.local_device, policy.resources)
+        # The attention setting may need the GPUs of workers on other machines.
+        compute = replace(site.build_compute_options(device), attn_implementation=None)
+        audit = LeakageAudit(spec, site.model_cache, permit.read_raw(), compute)
+        weakref.finalize(audit, held.pop_all().close)
+    return audit
 
 
 @contextmanager

@@ -27,9 +27,12 @@ from collegium.common.web.errors import NotAllowedError
 from contracts.api.base import ListPage, StrictInteger
 from contracts.digests import Digest
 from contracts.task import TaskSpec
+from tier_local.hospital import registration, withdrawal
 from tier_local.hospital.datasets import Registration, Waiver
-from tier_local.hospital.hospital import DatasetSummary, Hospital, WithdrawalReport
+from tier_local.hospital.hospital import Hospital
 from tier_local.hospital.operations.inputs import MappingText, OptionalTask, SpecFile, TaskDigest, choose_task
+from tier_local.hospital.registration import DatasetSummary
+from tier_local.hospital.withdrawal import WithdrawalReport
 from tier_local.learning.data.mapping import SiteMapping
 from tier_local.learning.data.records import InvalidRecordError, Record, parse_record, read_records_by_line
 from tier_local.messages import JOB_KIND_LABELS
@@ -59,7 +62,7 @@ def _format_datasets(result: ListPage[DatasetSummary]) -> str:
 )
 def list_datasets(hospital: Hospital, caller: Caller) -> ListPage[DatasetSummary]:
     """List the registered data sets, their protection, and the approved tasks that use each."""
-    return caller.paging.by_position(hospital.list_datasets())
+    return caller.paging.by_position(registration.list_datasets(hospital))
 
 
 def _choose_dataset_task(
@@ -71,7 +74,7 @@ def _choose_dataset_task(
 ) -> dict[str, object]:
     if digest is None and spec is None:
         if dataset is not None:
-            spec = hospital.find_dataset_task(dataset)
+            spec = registration.find_dataset_task(hospital, dataset)
         elif register:
             reason = "otherwise the server would choose who gets the records"
             raise bad_input(f"--register needs --dataset, --task or --spec: {reason}", "no_dataset")
@@ -147,8 +150,10 @@ def upload_dataset(
     spec, choices = spec or hospital.find_approved(digest), None
     if register:
         choices = Registration(dataset, one_row_per_person, revoke_others, refresh, may_replace)
-        hospital.require_registrable(spec, choices)
-    check = partial(hospital.check_dataset, register=choices, mapping=SiteMapping.parse(mapping))
+        registration.require_registrable(hospital, spec, choices)
+    check = partial(
+        registration.check_dataset, hospital, register=choices, mapping=SiteMapping.parse(mapping)
+    )
     return Deferred(partial(check, spec, file.save(), column or ()))
 
 
@@ -165,7 +170,7 @@ def delete_dataset(
     revoke_tasks: Annotated[bool, InUrl("Delete it even if that ends tasks' approvals.")] = False,
 ) -> None:
     """Delete the records and the waiver of a data set that no approved task uses."""
-    hospital.delete_dataset(name, revoke_tasks=revoke_tasks)
+    registration.delete_dataset(hospital, name, revoke_tasks=revoke_tasks)
 
 
 @Operation(route="GET /v1/datasets/{name}/waiver", command=None, scope=Scope.READ, for_reviewers=True)
@@ -302,4 +307,6 @@ def withdraw_records(
 
     This cannot be undone.
     """
-    return hospital.withdraw(records, lines, heldout_lines, patients, dry_run=dry_run, dataset=dataset)
+    return withdrawal.withdraw(
+        hospital, records, lines, heldout_lines, patients, dry_run=dry_run, dataset=dataset
+    )

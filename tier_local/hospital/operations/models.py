@@ -23,8 +23,10 @@ from contracts.digests import Digest
 from contracts.task import TaskSpec
 from tier_local.common.errors import InvalidInputError, PluginError
 from tier_local.common.files import DEFAULT_CACHE, USER_CACHE, mmap_file
-from tier_local.hospital.hospital import FinalModel, Hospital
+from tier_local.hospital import own_models
+from tier_local.hospital.hospital import Hospital
 from tier_local.hospital.operations.inputs import MappingText, TaskDigest, choose_task
+from tier_local.hospital.own_models import FinalModel
 from tier_local.learning.data.mapping import SiteMapping
 from tier_local.learning.evaluation.calibration import Calibration
 from tier_local.learning.evaluation.results import Evaluation
@@ -127,11 +129,11 @@ def cache_model(
 )
 def get_final_model(hospital: Hospital, digest: TaskDigest) -> FinalModel:
     """Show the digest of the final model that the network delivered. It is not found until it has arrived."""
-    return hospital.describe_final_model(hospital.find_offer(digest))
+    return own_models.describe_final_model(hospital, hospital.find_offer(digest))
 
 
 def _format_comparison(result: Evaluation, hospital: Hospital, digest: str) -> str:
-    folder, cache = hospital.find_results(digest), hospital.settings.model_cache
+    folder, cache = own_models.find_results(hospital, digest), hospital.settings.model_cache
     command = shlex.join(["collegium", "export", str(folder), "OUT", f"--model-cache={cache}"])
     return f"{result}\n\nTo export the default model, run as the site's user: {command}"
 
@@ -144,7 +146,7 @@ def _personalize(
     rounds: int | None,
     progress: Callable[[str], None],
 ) -> Evaluation:
-    return hospital.personalize(spec, mmap_file(file) if file else None, digest, rounds, progress)
+    return own_models.personalize(hospital, spec, mmap_file(file) if file else None, digest, rounds, progress)
 
 
 @Operation(
@@ -183,7 +185,7 @@ def personalize_model(
 )
 def get_comparison(hospital: Hospital, digest: TaskDigest) -> Evaluation:
     """Show again how the models `alone`, `shared` and `personalized` did on the hospital's test patients."""
-    return hospital.read_comparison(digest)
+    return own_models.read_comparison(hospital, digest)
 
 
 def _recalibrate(
@@ -196,7 +198,7 @@ def _recalibrate(
 ) -> RecalibrationResult:
     try:
         return RecalibrationResult(
-            calibration=hospital.recalibrate_model(digest, adapter, file, mapping, progress)
+            calibration=own_models.recalibrate_model(hospital, digest, adapter, file, mapping, progress)
         )
     except PluginError:
         # Its message may quote a record, and more scopes can read a job's error.
@@ -222,7 +224,7 @@ def recalibrate_model(
 
     The task's exports are deleted, so export again.
     """
-    hospital.find_results(digest)
+    own_models.find_results(hospital, digest)
     own = SiteMapping.parse(mapping)
     return Deferred(partial(_recalibrate, hospital, digest, adapter, file.save(), own))
 
@@ -248,7 +250,7 @@ def recalibrate_run(
 def _export(
     hospital: Hospital, digest: str, adapter: str | None, merged: bool, progress: Callable[[str], None]
 ) -> ExportedModel:
-    return ExportedModel(adapter=hospital.export_model(digest, adapter, progress, merged=merged))
+    return ExportedModel(adapter=own_models.export_model(hospital, digest, adapter, progress, merged=merged))
 
 
 @Operation(
@@ -256,7 +258,9 @@ def _export(
     command="model DIGEST --export",
     scope=Scope.POLICY,
     audit="export the model of task {digest}",
-    output=lambda result, hospital, digest: f"wrote {hospital.get_export_file(digest, result.adapter)}",
+    output=lambda result, hospital, digest: (
+        f"wrote {own_models.get_export_file(hospital, digest, result.adapter)}"
+    ),
 )
 def export_model(
     hospital: Hospital,
@@ -268,7 +272,7 @@ def export_model(
 
     Before `personalize`, that is the shared model which the network has delivered.
     """
-    hospital.require_exportable(digest, adapter)
+    own_models.require_exportable(hospital, digest, adapter)
     return Deferred(partial(_export, hospital, digest, adapter, merged))
 
 
@@ -284,6 +288,6 @@ def download_export(
     adapter: Annotated[ModelName, InUrl("The model that you have exported.")],
 ) -> Path:
     """Download a model's latest export. The model can reveal records: keep it in the hospital."""
-    if not (file := hospital.get_export_file(digest, adapter)).exists():
+    if not (file := own_models.get_export_file(hospital, digest, adapter)).exists():
         raise UnknownItemError(f"export it first: POST /v1/tasks/{digest}/export?adapter={adapter}")
     return file

@@ -27,9 +27,13 @@ from contracts.task import TaskSpec
 from contracts.task.plugin import MAX_PLUGIN_BYTES
 from tier_local.common.files import mmap_file
 from tier_local.common.network import SiteName
-from tier_local.hospital.hospital import Hospital, OfferReview, PluginSummary, StartCheck
+from tier_local.hospital import decisions, plugins, review
+from tier_local.hospital.decisions import StartCheck
+from tier_local.hospital.hospital import Hospital
 from tier_local.hospital.operations import datasets, models
 from tier_local.hospital.operations.inputs import SpecFile, TaskDigest, pin_task
+from tier_local.hospital.plugins import PluginSummary
+from tier_local.hospital.review import OfferReview
 from tier_local.hospital.tasks import HospitalTask
 from tier_local.learning.plugins.review import PluginReview, review_plugin
 from tier_local.learning.plugins.store import parse_wheel, read_wheel
@@ -80,8 +84,8 @@ class GrantChoices:
 
     def plan(self, hospital: Hospital, spec: TaskSpec) -> Grant:
         """Return the grant, with the defaults for this task."""
-        return hospital.plan_grant(
-            spec, self.dataset, self.rounds, self.use, self.days, self.accept_weights, self.rely_on
+        return decisions.plan_grant(
+            hospital, spec, self.dataset, self.rounds, self.use, self.days, self.accept_weights, self.rely_on
         )
 
 
@@ -103,12 +107,12 @@ def review_task(hospital: Hospital, digest: TaskDigest, choices: GrantChoices) -
     """
     spec = hospital.find_offer(digest)
     if choices == GrantChoices():
-        return hospital.review_task(spec)
+        return review.review_task(hospital, spec)
     grant = choices.plan(hospital, spec)
-    review = hospital.review_task(spec, grant)
-    if (conflict := hospital.find_conflict(spec, grant.dataset)) is None:
-        return review
-    return review.model_copy(
+    shown = review.review_task(hospital, spec, grant)
+    if (conflict := decisions.find_conflict(hospital, spec, grant.dataset)) is None:
+        return shown
+    return shown.model_copy(
         update={"conflict": str(conflict), "needs_waiver": conflict.code == "privacy_required"}
     )
 
@@ -116,8 +120,8 @@ def review_task(hospital: Hospital, digest: TaskDigest, choices: GrantChoices) -
 def _forecast(
     hospital: Hospital, spec: TaskSpec, grant: Grant, progress: Callable[[str], None]
 ) -> OfferReview:
-    hospital.forecast(spec, grant, None, progress)
-    return hospital.review_task(spec, grant)
+    review.forecast(hospital, spec, grant, None, progress)
+    return review.review_task(hospital, spec, grant)
 
 
 @Operation(route="POST /v1/tasks/{digest}/forecast", command=None, scope=Scope.POLICY, for_reviewers=True)
@@ -148,15 +152,15 @@ def _confirm_approval(
             remedy = "omit --records, or replace them with `collegium hospital dataset`"
             raise bad_input(f"{grant.dataset} has records: {remedy}", "dataset_exists")
         hospital.require_own_data_folder()
-    hospital.forecast(spec, grant, file := records.save() if records else None, print_status)
-    review = hospital.review_task(spec, grant, file)
-    print_status(review.describe_fully() + "\n")
+    review.forecast(hospital, spec, grant, file := records.save() if records else None, print_status)
+    shown = review.review_task(hospital, spec, grant, file)
+    print_status(shown.describe_fully() + "\n")
     if not yes:
         # Only the approval recomputes the initial adapter, because the site remembers the result.
-        hospital.require_approvable(spec, grant, lambda *_: True)
+        decisions.require_approvable(hospital, spec, grant, lambda *_: True)
         print_status("Compare the digest and the rounds with those that the consortium's council signed.")
-        confirm(f"let {review.name} use the data set {grant.dataset} of {hospital.settings.name}")
-    return task | {"grant": grant, "reviewed": review, "asks": not yes}
+        confirm(f"let {shown.name} use the data set {grant.dataset} of {hospital.settings.name}")
+    return task | {"grant": grant, "reviewed": shown, "asks": not yes}
 
 
 def _approve(
@@ -169,10 +173,10 @@ def _approve(
     progress: Callable[[str], None],
 ) -> OfferReview:
     if needs_forecast:
-        hospital.forecast(spec, grant, None, progress)
+        review.forecast(hospital, spec, grant, None, progress)
     progress("checking the records and the initial adapter")
-    hospital.approve_task(spec, grant, _build_start_check(spec, file), seen)
-    return hospital.review_task(spec)
+    decisions.approve_task(hospital, spec, grant, _build_start_check(spec, file), seen)
+    return review.review_task(hospital, spec)
 
 
 def _build_start_check(spec: TaskSpec, file: Path | None) -> StartCheck:
@@ -186,7 +190,7 @@ def _build_start_check(spec: TaskSpec, file: Path | None) -> StartCheck:
     scope=Scope.POLICY,
     for_reviewers=True,
     audit="approve task {digest}",
-    audit_result=lambda review: review.grant,
+    audit_result=lambda result: result.grant,
     ask=_confirm_approval,
     output="{result.name} is approved: {digest}.{hospital.restart_hint}",
 )
@@ -220,7 +224,7 @@ def approve_task(
     grant = grant or choices.plan(hospital, spec)
     file = initial_adapter.save(spec.manifest.file_bytes) if initial_adapter else None
     # What needs no record fails at once, and not as a job.
-    if conflict := hospital.find_conflict(spec, grant.dataset):
+    if conflict := decisions.find_conflict(hospital, spec, grant.dataset):
         raise conflict
     approve = partial(_approve, hospital, spec, grant, hospital.read_policy(), file, reviewed is None)
     if records is None:
@@ -228,13 +232,13 @@ def approve_task(
 
     def approve_and_register(progress: Callable[[str], None]) -> OfferReview:
         if "base-model" in grant.outside_weights:
-            hospital.require_approvable(spec, grant, _build_start_check(spec, file))
+            decisions.require_approvable(hospital, spec, grant, _build_start_check(spec, file))
             models.fetch_model.perform(caller, hospital=hospital, digest=digest, spec=spec)
             if reviewed is not None:
                 _confirm_forecast(hospital, spec, grant, records.save(), reviewed, asks=asks)
         approve(progress)
         _register_first_records(hospital, caller, spec, grant.dataset, records)
-        return hospital.review_task(spec)
+        return review.review_task(hospital, spec)
 
     return Deferred(approve_and_register)
 
@@ -243,9 +247,11 @@ def _confirm_forecast(
     hospital: Hospital, spec: TaskSpec, grant: Grant, records: Path, reviewed: OfferReview, *, asks: bool
 ) -> None:
     """Show the warnings that had to wait for the base model, and ask again if there are any."""
-    hospital.forecast(spec, grant, records, print_status)
+    review.forecast(hospital, spec, grant, records, print_status)
     new = [
-        each for each in hospital.review_task(spec, grant, records).warnings if each not in reviewed.warnings
+        each
+        for each in review.review_task(hospital, spec, grant, records).warnings
+        if each not in reviewed.warnings
     ]
     for risk in new:
         print_status(f"WARNING ({risk.code}): {risk.message}")
@@ -279,7 +285,7 @@ def _register_first_records(
 )
 def refuse_task(hospital: Hospital, digest: TaskDigest) -> None:
     """Refuse a task, which the network learns. If it is approved, its work stops, even within a round."""
-    hospital.refuse_task(digest)
+    decisions.refuse_task(hospital, digest)
 
 
 def _format_plugins(result: ListPage[PluginSummary]) -> str:
@@ -292,7 +298,7 @@ def _format_plugins(result: ListPage[PluginSummary]) -> str:
 )
 def list_plugins(hospital: Hospital, caller: Caller) -> ListPage[PluginSummary]:
     """List the approved plugins."""
-    return caller.paging.by_position(hospital.list_plugins())
+    return caller.paging.by_position(plugins.list_plugins(hospital))
 
 
 @Operation(route="POST /v1/plugin-reviews", command=None, scope=Scope.OPERATE)
@@ -350,7 +356,7 @@ def approve_plugin(
 ) -> Deferred[PluginSummary]:
     """Approve the plugin with this digest, and install it into an environment of its own."""
     parse_wheel(data := _read_plugin(hospital, digest, wheel))
-    return Deferred(partial(hospital.approve_plugin, digest, data))
+    return Deferred(partial(plugins.approve_plugin, hospital, digest, data))
 
 
 @Operation(
@@ -362,4 +368,4 @@ def approve_plugin(
 )
 def revoke_plugin(hospital: Hospital, digest: PluginDigest) -> None:
     """Revoke a plugin's approval, and uninstall it. Work with it stops, even within a round."""
-    hospital.revoke_plugin(digest)
+    plugins.revoke_plugin(hospital, digest)

@@ -22,6 +22,7 @@ from tests.support.plugins import make_wheel
 from tests.support.task_specs import changed, task_spec
 from tests.support.waiting import until
 from tier_local.hospital.api import API
+from tier_local.hospital.decisions import approve_task, plan_grant, refuse_task
 from tier_local.hospital.hospital import Hospital
 from tier_local.hospital.resources import BudgetUse, Capacity, Resources
 from tier_local.site.offers import Inbox
@@ -82,10 +83,10 @@ def test_a_reviewer_previews_an_approval_and_follows_its_job(client: TestClient,
 
 def test_a_slow_approval_does_not_undo_a_later_refusal(home: Path) -> None:
     hospital = Hospital.load(home / "hospital.toml")
-    grant, seen = hospital.plan_grant(SPEC, "default", uses=["statistics"]), hospital.read_policy()
-    hospital.refuse_task(SPEC.digest)
+    grant, seen = plan_grant(hospital, SPEC, "default", uses=["statistics"]), hospital.read_policy()
+    refuse_task(hospital, SPEC.digest)
     with pytest.raises(MachineStateError) as raised:
-        hospital.approve_task(SPEC, grant, seen=seen)
+        approve_task(hospital, SPEC, grant, seen=seen)
     assert (raised.value.code, hospital.read_policy().grants) == ("decided_meanwhile", {})
 
 
@@ -94,11 +95,11 @@ def test_a_tasks_name_selects_no_existing_records(home: Path) -> None:
     (home.parent / "stays").mkdir()
     (home.parent / "stays/train.jsonl").write_text(json.dumps(RECORD))
     names = [
-        hospital.plan_grant(changed(SPEC, name=each), None).dataset for each in ("new", "stays", "default")
+        plan_grant(hospital, changed(SPEC, name=each), None).dataset for each in ("new", "stays", "default")
     ]
     assert names == ["new", "stays-2", "default-2"]
-    hospital.approve_task(SPEC, hospital.plan_grant(SPEC, "stays", uses=["statistics"]))
-    assert hospital.plan_grant(SPEC, None).dataset == "stays"
+    approve_task(hospital, SPEC, plan_grant(hospital, SPEC, "stays", uses=["statistics"]))
+    assert plan_grant(hospital, SPEC, None).dataset == "stays"
 
 
 @pytest.mark.parametrize(("spent", "warnings"), [(8, []), (9.5, ["low_privacy_budget"])])

@@ -9,6 +9,7 @@ from deploy.demo import random_llama
 from tests.support.kind_data import Rows, make_table, write_rows
 from tests.support.kind_tasks import Site, run_for_error
 from tier_local.common.errors import DataLeftOutError
+from tier_local.hospital.registration import list_datasets
 from tier_local.learning.models.model_cache import add_by_name
 
 pytestmark = pytest.mark.usefixtures("forks", "no_memory_limit")
@@ -81,7 +82,7 @@ def test_a_hospital_neither_registers_nor_reuses_records_that_are_too_long(
         return run_for_error("hospital", *arguments, *options, exit_code=exit_code)
 
     assert run("short", "dataset", file, "--register", exit_code=2) == "data_left_out"
-    assert site.hospital.list_datasets() == []
+    assert list_datasets(site.hospital) == []
     run("long", "dataset", file, "--register", exit_code=0)
     site.run("waive", "letters", "--yes")
     assert run("short", "approve", "--yes", "--accept-weights=base-model", exit_code=3) == "dataset_unfit"

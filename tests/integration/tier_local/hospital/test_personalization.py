@@ -31,11 +31,16 @@ from tests.support.replies import decode_refusal_rule, decode_success
 from tests.support.task_specs import build_final_model, changed
 from tier_local.common.errors import PolicyRefusalError
 from tier_local.common.rules import Rule
+from tier_local.hospital import own_models
 from tier_local.hospital.api import API
 from tier_local.hospital.datasets import Registration
+from tier_local.hospital.decisions import approve_task, refuse_task
 from tier_local.hospital.hospital import Hospital
+from tier_local.hospital.own_models import find_results, read_comparison
 from tier_local.hospital.pause import pause_site
 from tier_local.hospital.personalization import _is_better
+from tier_local.hospital.registration import check_dataset
+from tier_local.hospital.withdrawal import withdraw
 from tier_local.learning.data.records import RECORD_FILES, count_lines
 from tier_local.learning.evaluation.results import LOSS, Interval
 from tier_local.messages import is_failure
@@ -66,7 +71,9 @@ def site(task: DraftedTask, tmp_path: Path) -> Site:
 
 def personalize(site: Site, task: DraftedTask, progress: Callable[[str], Any] = len) -> collegium.Evaluation:
     """The shared model is the untrained one."""
-    return site.hospital.personalize(task.spec, task.initial, task.spec.initial_adapter_digest, 1, progress)
+    return own_models.personalize(
+        site.hospital, task.spec, task.initial, task.spec.initial_adapter_digest, 1, progress
+    )
 
 
 def flip(rows: Rows) -> Rows:
@@ -115,7 +122,7 @@ def test_the_command_checks_the_digest_and_applies_the_offsets(site: Site, task:
     assert result["patients"] == count_lines(site.home / "records/test.jsonl")
     assert len(result["notes"]) == 1
     own, shared = (
-        collegium.Run.load(site.hospital.find_results(task.spec.digest)),
+        collegium.Run.load(find_results(site.hospital, task.spec.digest)),
         collegium.Run.load(task.folder),
     )
     (adjusted,), (plain,) = own.predict(ROWS[:1], adapter="shared"), shared.predict(ROWS[:1])
@@ -126,7 +133,10 @@ def test_the_held_out_patients_recalibrate_the_models(site: Site, task: DraftedT
     file = site.home / "records/heldout.jsonl"
     file.write_text(file.read_text().replace('"no"', '"yes"', file.read_text().count('"no"') - 5))
     brier = personalize(site, task).models["shared"]["brier"].value
-    own, test = collegium.Run.load(site.hospital.find_results(task.spec.digest)), file.with_name("test.jsonl")
+    own, test = (
+        collegium.Run.load(find_results(site.hospital, task.spec.digest)),
+        file.with_name("test.jsonl"),
+    )
     assert own.evaluate(test).models["shared"]["brier"].value == pytest.approx(brier)
     for is_applied in (True, False):
         (found,) = own.predict(ROWS[:1], adapter="shared", recalibration=is_applied)
@@ -141,7 +151,7 @@ def test_test_patients_influence_no_model(site: Site, task: DraftedTask) -> None
     assert after.adapter_digests == before.adapter_digests
     assert after.notes[:-1] == before.notes
     assert "'yes'" in after.notes[-1]
-    assert math.isnan(site.hospital.read_comparison(task.spec.digest).models["alone"]["auroc"].value)
+    assert math.isnan(read_comparison(site.hospital, task.spec.digest).models["alone"]["auroc"].value)
 
 
 @pytest.mark.parametrize(("job", "name"), [("train", "train.jsonl"), ("evaluate", "heldout.jsonl")])
@@ -161,7 +171,7 @@ def test_a_patient_who_took_part_is_never_tested_on(
 
 def test_withdrawn_patients_are_traced_and_left_out(site: Site, task: DraftedTask) -> None:
     before = personalize(site, task)
-    done = site.hospital.withdraw([], [], [], [row["patient_id"] for row in ROWS[::2]], dry_run=False)
+    done = withdraw(site.hospital, [], [], [], [row["patient_id"] for row in ROWS[::2]], dry_run=False)
     assert (done.personalized_tasks, done.notices) == ([task.spec.digest], [])
     after = personalize(site, task)
     site.join(task, rows=ROWS[1::2])
@@ -174,14 +184,14 @@ def test_a_refusal_during_the_work_keeps_the_earlier_result(
 ) -> None:
     hospital, before = site.hospital, personalize(site, task)
     actions = {
-        Rule.CONSENT: lambda _: hospital.withdraw([], [1], [], dry_run=False),
+        Rule.CONSENT: lambda _: withdraw(hospital, [], [1], [], dry_run=False),
         Rule.PAUSED: lambda _: pause_site(hospital.file),
-        Rule.DATASETS: lambda _: hospital.approve_task(task.spec, build_grant("default", 1, ["train"])),
+        Rule.DATASETS: lambda _: approve_task(hospital, task.spec, build_grant("default", 1, ["train"])),
     }
     with pytest.raises(PolicyRefusalError) as refusal:
         personalize(site, task, actions[rule])
     assert refusal.value.rule is rule
-    assert hospital.read_comparison(task.spec.digest) == before
+    assert read_comparison(hospital, task.spec.digest) == before
     assert [each.name for each in (site.home / "results").iterdir()] == [task.spec.digest]
 
 
@@ -218,7 +228,7 @@ def test_a_private_task_costs_no_budget_and_its_card_claims_no_epsilon(tmp_path:
     spent = site.hospital.read_privacy_budget()
     assert len(personalize(site, task).notes) > 1
     assert site.hospital.read_privacy_budget() == spent
-    folder = collegium.Run.load(site.hospital.find_results(task.spec.digest)).export(tmp_path / "model")
+    folder = collegium.Run.load(find_results(site.hospital, task.spec.digest)).export(tmp_path / "model")
     assert "ε" not in (folder / "README.md").read_text()
     assert not folder.stat().st_mode & 0o077
 
@@ -228,8 +238,8 @@ def test_a_delivered_model_needs_only_approval(site: Site, task: DraftedTask) ->
     digest = sha256_digest(model := build_final_model(spec))
     assert decode_refusal_rule(site.deliver(spec, model)) is Rule.TASKS
     decode_success(site.deliver(task.spec, build_final_model(task.spec)))
-    site.hospital.refuse_task(task.spec.digest)
-    site.hospital.approve_task(spec, build_grant("default", 1, ["train", "evaluate"]))
+    refuse_task(site.hospital, task.spec.digest)
+    approve_task(site.hospital, spec, build_grant("default", 1, ["train", "evaluate"]))
     away = (site.home / "records").rename(site.home / "away")
     decode_success(site.deliver(spec, model))
     away.rename(site.home / "records")
@@ -284,7 +294,7 @@ def test_the_api_personalizes_compares_exports_and_recalibrates(
         None,
     )
     client.post(f"{path}/export").raise_for_status()
-    own = collegium.Run.load(site.hospital.find_results(task.spec.digest))
+    own = collegium.Run.load(find_results(site.hospital, task.spec.digest))
     export, other = (f"{path}/export?adapter={each}" for each in (own.default_adapter, "shared"))
     assert client.get(other).status_code == 404
     client.post(other).raise_for_status()
@@ -336,8 +346,8 @@ def test_other_kinds_and_lora_are_personalized(case: str, tmp_path: Path) -> Non
     if built.spec.privacy is None:
         site.run("waive", "default", "--yes")
     site.approve(built.spec)
-    site.hospital.check_dataset(
-        built.spec, write_rows(tmp_path / "rows", rows), (), print, register=Registration()
+    check_dataset(
+        site.hospital, built.spec, write_rows(tmp_path / "rows", rows), (), print, register=Registration()
     )
     model = (
         "--model",
@@ -348,7 +358,7 @@ def test_other_kinds_and_lora_are_personalized(case: str, tmp_path: Path) -> Non
     result = site.run("personalize", built.spec.digest, *model)
     losses = {name: each["loss_nats"]["value"] for name, each in result["models"].items()}
     assert max(losses["alone"], losses["personalized"]) < losses["shared"]
-    again = collegium.Run.load(site.hospital.find_results(built.spec.digest), drafted.model_cache).evaluate(
+    again = collegium.Run.load(find_results(site.hospital, built.spec.digest), drafted.model_cache).evaluate(
         site.home / "records/test.jsonl", intervals=False
     )
     assert again.models["personalized"]["loss_nats"].value == pytest.approx(losses["personalized"], rel=1e-4)

@@ -20,8 +20,11 @@ from tests.support.local_policies import PRIVACY_LIMITS
 from tests.support.replies import decode_refusal_rule, decode_success
 from tests.support.task_specs import changed
 from tier_local.common.rules import Rule
+from tier_local.hospital.decisions import refuse_task
 from tier_local.hospital.hospital import Hospital
 from tier_local.hospital.pause import pause_site, resume_site
+from tier_local.hospital.registration import list_datasets
+from tier_local.hospital.review import review_task
 from tier_local.learning.data.records import Record
 from tier_local.learning.training.learner import Learner
 from tier_local.messages import UpdateReply
@@ -170,7 +173,7 @@ def test_refused_requests_cannot_fill_the_egress_log(
     assert {work_anew(site, task) for _ in range(6)} == {Rule.PAUSED}
     assert len(read_rows(site.home / "state")) == 3
     resume_site(site.hospital.file)
-    site.hospital.refuse_task(task.spec.digest)
+    refuse_task(site.hospital, task.spec.digest)
     assert {work_anew(site, task) for _ in range(3)} == {Rule.TASKS}
     assert len(read_rows(site.home / "state")) == 4
 
@@ -219,7 +222,7 @@ def test_a_task_uses_new_patients_and_silently_leaves_out_spent_ones(
     assert work_anew(site, task) is None
     new, other = add_dataset(site, known=30), approve_variant(site, task, name="other")
     site.approve(other.spec, "second")
-    review = site.hospital.review_task(other.spec)
+    review = review_task(site.hospital, other.spec)
     assert "budget_spent" in [each.code for each in review.warnings]
     assert f" {len(new)} of the {len(new) + 30} " in review.details["The approval"]["Budget"]
     # The first task has reserved what it has yet to spend, so it can finish.
@@ -231,7 +234,7 @@ def test_the_review_counts_the_further_tasks_that_the_site_will_admit(
     site: Site, task: DraftedTask, used: list[set[bytes | None]]
 ) -> None:
     def review(each: DraftedTask) -> tuple[list[tuple[int | None, int]], bool]:
-        found = site.hospital.review_task(each.spec)
+        found = review_task(site.hospital, each.spec)
         assert found.retraining.describe() in found.describe_fully()
         groups = [(group.patients, group.further_tasks) for group in found.retraining.groups]
         return groups, "no_retraining" in [risk.code for risk in found.warnings]
@@ -239,7 +242,7 @@ def test_the_review_counts_the_further_tasks_that_the_site_will_admit(
     full = task.spec.privacy, Usage.from_limits(task.spec.privacy)
     two_tasks = compose_tasks([full, full], task.spec.privacy.delta) + 0.01
     site.hospital.change_policy({"privacy": PRIVACY_LIMITS | {"max_total_epsilon": two_tasks}}, None)
-    (patients,) = {each.patients for each in site.hospital.list_datasets()}
+    (patients,) = {each.patients for each in list_datasets(site.hospital)}
     assert review(task) == ([(patients, 1)], False)
 
     # Not approved, so its patients are unknown. The first task has not begun, but may use them.
@@ -290,7 +293,7 @@ def test_an_ended_task_returns_what_it_has_not_spent(
     site.hospital.change_policy({"privacy": limits}, None)
     assert [work_anew(site, task), work_anew(site, other)] == [None, None]
     assert used[-1] == set()
-    site.hospital.refuse_task(task.spec.digest)
+    refuse_task(site.hospital, task.spec.digest)
     assert work_anew(site, other) is None
     assert used[-1] == used[0] != set()
 
@@ -336,7 +339,7 @@ def test_a_task_that_knows_no_patients_counts_for_everybody(
     with lock_egress_log(site.home / "state") as log:
         account = TaskAccount(log, site.hospital.read_policy(), ZERO_DIGEST, settings)
         account.charge_attempt("train", 20, 1)
-    assert "budget_spent" in [each.code for each in site.hospital.review_task(task.spec).warnings]
+    assert "budget_spent" in [each.code for each in review_task(site.hospital, task.spec).warnings]
     assert (work_anew(site, task), used) == (Rule.PRIVACY_BUDGET, [])
 
 
@@ -407,7 +410,7 @@ def test_a_restore_does_not_bring_spent_budget_back(
     shutil.copytree(old / "records", site.home / "records", dirs_exist_ok=True)
     site.run("resume")
     assert work_anew(site, task) is Rule.PRIVACY_BUDGET
-    assert "budget_spent" in [each.code for each in site.hospital.review_task(task.spec).warnings]
+    assert "budget_spent" in [each.code for each in review_task(site.hospital, task.spec).warnings]
     run(
         "hospital",
         "budget",

@@ -13,6 +13,7 @@ from tests.integration.tier_local.privacy.test_registration import refusal, regi
 from tests.support.kind_data import make_table
 from tests.support.kind_tasks import DraftedTask, Site
 from tier_local.common.rules import Rule
+from tier_local.hospital.registration import list_datasets
 from tier_local.privacy.accounting import Usage, compose_tasks
 from tier_local.site.policy.defaults import build_default_policy
 from tier_local.site.policy.patient_budgets import PatientBudgets
@@ -56,7 +57,7 @@ def test_a_large_hospital_is_refused_at_every_stage(
     site = Site(tmp_path / "site")
     site.approve(task.spec, "stays")
     register(site, ROWS, "--dataset", "stays")
-    patients = site.hospital.list_datasets()[0].patients
+    patients = list_datasets(site.hospital)[0].patients
     shrink_room(monkeypatch, patients)
     assert refusal(site, task) is None
 

@@ -25,6 +25,10 @@ from tests.support.workers import ignore
 from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InnerRoundError, InvalidInputError, PluginError
 from tier_local.hospital.hospital import Hospital
+from tier_local.hospital.leakage import prepare_audit
+from tier_local.hospital.own_models import export_model, find_results, personalize
+from tier_local.hospital.plugins import approve_plugin
+from tier_local.hospital.registration import check_dataset
 from tier_local.learning.data.records import Record
 from tier_local.learning.kinds import load_kind
 from tier_local.learning.kinds.base import ExportOptions
@@ -99,10 +103,10 @@ for attempt in (
     policy = policy_file.read_bytes()
     for work in ("train", "statistics"):
         assert not is_failure(site.request(task, work))
-    assert site.hospital.prepare_audit(spec, "public").run(None, 1, len).members
-    site.hospital.personalize(spec, task.initial, spec.initial_adapter_digest, 1, len)
-    site.hospital.export_model(spec.digest, "personalized", len, merged=False)
-    run = collegium.Run.load(site.hospital.find_results(spec.digest), site.hospital.settings.model_cache)
+    assert prepare_audit(site.hospital, spec, "public").run(None, 1, len).members
+    personalize(site.hospital, spec, task.initial, spec.initial_adapter_digest, 1, len)
+    export_model(site.hospital, spec.digest, "personalized", len, merged=False)
+    run = collegium.Run.load(find_results(site.hospital, spec.digest), site.hospital.settings.model_cache)
     low, high = (logit(each["probability_yes"]) for each in run.predict([{"x": 0}, {"x": 1}]))
     slopes = dict(zip(spec.data.labels, run.load_adapter()["weight"].ravel(), strict=True))
     assert high - low == pytest.approx(slopes["yes"] - slopes["no"], abs=0.01)
@@ -317,9 +321,9 @@ def test_only_the_owner_of_the_data_sees_a_kinds_messages_about_records(tmp_path
     assert "value 10" not in network.read_log()
 
     site, task = Site(tmp_path / "site"), Task.load(tmp_path / "task.json", tmp_path / "models")
-    site.hospital.approve_plugin(network.spec.plugin, make_kind_wheel(QUOTING), len)
+    approve_plugin(site.hospital, network.spec.plugin, make_kind_wheel(QUOTING), len)
     file = write_rows(tmp_path / "upload.jsonl", [*ROWS[::10], *QUOTED])
-    report = site.hospital.check_dataset(network.spec, file, (), len, register=None)
+    report = check_dataset(site.hospital, network.spec, file, (), len, register=None)
     assert sum(each["records"] for each in report["rejected"]) == 6
     assert "value 10" not in str(report)
     assert "value 101" in str(task.check(file))

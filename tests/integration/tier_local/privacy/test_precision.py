@@ -10,6 +10,7 @@ import collegium
 from contracts.task.probes import NO_SCORES_NOTICE
 from tests.support.kind_data import Rows, make_table
 from tests.support.kind_tasks import DraftedTask, Site
+from tier_local.hospital.review import review_task
 from tier_local.privacy.accounting import approximate_vote_noise
 from tier_local.site.policy.approval import plan_grant
 
@@ -96,7 +97,7 @@ def test_a_review_shows_the_precision_and_notices_a_smaller_test_part(tmp_path: 
     larger = task.spec.model_copy(update={"data": task.spec.data.model_copy(update={"test_share": 0.3})})
     (site := Site(tmp_path / "site")).join(task)
     for spec, is_smaller in ((task.spec, False), (larger, True)):
-        review = site.hospital.review_task(spec, plan_grant(spec, "default"))
+        review = review_task(site.hospital, spec, plan_grant(spec, "default"))
         assert "40 test patients with 16 events" in review.details["The approval"]["Precision"]
         assert ("small_test_part" in [each.code for each in review.warnings]) == is_smaller
 
@@ -116,7 +117,7 @@ def test_a_review_counts_from_the_share_that_was_registered(
     (site := Site(tmp_path / "site")).join(task)
     other = task.spec.model_copy(update={"data": task.spec.data.model_copy(update={"test_share": planned})})
     own, review = (
-        site.hospital.review_task(each, plan_grant(each, "default")) for each in (task.spec, other)
+        review_task(site.hospital, each, plan_grant(each, "default")) for each in (task.spec, other)
     )
     assert code in [each.code for each in review.warnings]
     assert own.details["The approval"]["Precision"] == review.details["The approval"]["Precision"]

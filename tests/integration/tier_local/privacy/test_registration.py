@@ -26,6 +26,10 @@ from tests.support.task_specs import changed
 from tier_local.common.network import Network
 from tier_local.common.rules import Rule
 from tier_local.hospital.api import API
+from tier_local.hospital.decisions import refuse_task
+from tier_local.hospital.registration import list_datasets
+from tier_local.hospital.review import review_task
+from tier_local.hospital.withdrawal import withdraw
 from tier_local.learning.data.records import hash_record_files, read_records_by_line
 from tier_local.learning.tasks.check import write_lines
 from tier_local.privacy.accounting import Usage, compose_tasks
@@ -103,11 +107,11 @@ def test_an_approval_registers_only_the_first_records(site: Site, private: Draft
     file = write_rows(site.home / "upload.jsonl", PATIENT_ROWS)
     command = ["hospital", "approve", "--spec", private.file, "--dataset=stays", "--config", site.home]
     test_backup.run(*command, "--records", file, exit_code=3)
-    assert site.hospital.list_datasets() == []
+    assert list_datasets(site.hospital) == []
     test_backup.run(
         *command, "--yes", "--records", write_rows(site.home / "bad.jsonl", [{"a": 1}]), exit_code=2
     )
-    assert site.hospital.list_datasets() == []
+    assert list_datasets(site.hospital) == []
     test_backup.run(*command, "--yes", "--records", file)
     assert refusal(site, private) is None
     refused = test_backup.run(*command, "--yes", "--records", file, exit_code=2)
@@ -118,9 +122,9 @@ def test_an_approval_predicts_for_the_patients_of_its_file(site: Site, private: 
     file = write_rows(site.home / "upload.jsonl", PATIENT_ROWS * 2)
     command = ["hospital", "approve", "--spec", private.file, "--dataset=stays", "--config", site.home]
     shown = CliRunner().invoke(app, [*map(str, command), f"--records={file}"], input="no\n").stderr
-    assert site.hospital.list_datasets() == []
+    assert list_datasets(site.hospital) == []
     test_backup.run(*command, "--yes", "--records", write_rows(file, PATIENT_ROWS))
-    registered = site.hospital.review_task(private.spec).details["The approval"]
+    registered = review_task(site.hospital, private.spec).details["The approval"]
     for name in ("Precision", "Budget", "Retraining"):
         assert registered[name] in " ".join(shown.split())
 
@@ -217,10 +221,10 @@ def test_a_truncated_export_does_not_replace_the_records(
     assert await_result(client, response)["code"] == "breaks_task"
     for option in ("--refresh", "--revoke-others"):
         assert register(site, rows[:30], "--dataset=stays", option, exit_code=3) == "breaks_task"
-    assert site.hospital.list_datasets()[0].records == 200
+    assert list_datasets(site.hospital)[0].records == 200
 
     register(site, rows[:190], "--dataset=stays", "--refresh")
-    site.hospital.refuse_task(private.spec.digest)
+    refuse_task(site.hospital, private.spec.digest)
     register(site, rows[:30], "--dataset=stays", "--spec", private.file)
 
 
@@ -250,7 +254,7 @@ def test_a_refresh_keeps_a_waiver_but_not_for_another_cohort(
     assert register(site, [*PILOT_ROWS[:49], *PATIENT_ROWS], *options, exit_code=3) == "other_cohort"
     file = write_rows(site.home / "upload.jsonl", [*PILOT_ROWS[50:], *PATIENT_ROWS])
     assert len(site.run("dataset", file, "--register", *options)["extended"]) == 3
-    assert site.hospital.list_datasets()[0].records == 150
+    assert list_datasets(site.hospital)[0].records == 150
     assert [refusal(site, each) for each in (pilot, private)] == [None, None]
 
     train = site.home / "records/stays/train.jsonl"
@@ -278,7 +282,7 @@ def test_tasks_keep_running_during_and_after_an_interrupted_refresh(site: Site, 
         register(site, later, *options, exit_code=2)
     assert refusal(site, pilot) is None
     register(site, later, *options)
-    assert (refusal(site, pilot), site.hospital.list_datasets()[0].records) == (None, 200)
+    assert (refusal(site, pilot), list_datasets(site.hospital)[0].records) == (None, 200)
     assert site.hospital.read_policy().datasets["stays"].refresh_digests == ()
 
 
@@ -344,7 +348,7 @@ def test_neither_a_default_nor_the_server_chooses_the_data_set(site: Site, priva
     site.approve(private.spec, "stays")
     assert register(site, PATIENT_ROWS, exit_code=2) == "no_dataset"
     assert register(site, PATIENT_ROWS, "--spec", private.file, "--dataset=x", exit_code=3) == "other_dataset"
-    assert not site.hospital.list_datasets()
+    assert not list_datasets(site.hospital)
 
 
 def test_privacy_per_record_needs_one_row_per_person(site: Site, per_record: DraftedTask) -> None:
@@ -365,9 +369,9 @@ def test_visits_do_not_pass_for_people_if_the_file_shows_otherwise(
         visits = [{name: cell for name, cell in row.items() if name != "patient_id"} for row in visits]
     task = [private.file] if has_column else [per_record.file, "--one-row-per-person"]
     register(site, visits, "--dataset=stays", "--spec", *task, exit_code=2)
-    assert site.hospital.list_datasets() == []
+    assert list_datasets(site.hospital) == []
     register(site, visits, "--dataset=stays", "--spec", private.file, "--column=patient=nhs_number")
-    assert site.hospital.list_datasets()[0].patients == 25
+    assert list_datasets(site.hospital)[0].patients == 25
 
 
 @pytest.mark.parametrize("lines", [[1], [1, 2]], ids=["one-visit", "all-visits"])
@@ -385,7 +389,7 @@ def test_withdrawing_all_rows_of_a_patient_covers_their_other_rows(
     later = [row | {"age": row["age"] + 2} for row in PATIENT_ROWS]
     register(site, visits, "--dataset=stays", "--spec", private.file)
     register(site, later, "--dataset=follow-up", "--spec", private.file)
-    done = site.hospital.withdraw([], lines, [], dry_run=False, dataset="stays")
+    done = withdraw(site.hospital, [], lines, [], dry_run=False, dataset="stays")
     patients = len(lines) - 1
     assert (done.patients, done.records_by_dataset) == (
         patients,
@@ -405,7 +409,7 @@ def test_a_recovery_brings_back_the_opt_outs_that_the_backup_lacks(
 ) -> None:
     (site := Site(tmp_path / "hospital")).join(private)
     backup, old = test_backup.back_up(site.home), site.home / "state"
-    site.hospital.withdraw([], [1], [], ["P1-7", "unknown"], dry_run=False)
+    withdraw(site.hospital, [], [1], [], ["P1-7", "unknown"], dry_run=False)
     home = test_backup.restore(backup)
     test_backup.run("hospital", "budget", "--recover", "--config", home, "--old-state", old)
     with open_ledger(old) as before, open_ledger(home / "state") as after:
@@ -418,10 +422,10 @@ def test_only_a_policy_token_declares_one_row_per_person(site: Site, per_record:
     client, rows = open_client(API, site.hospital.file), per_record.rows.read_bytes()
     url = f"/v1/tasks/{per_record.spec.digest}/dataset?register=true&one_row_per_person=true"
     refused = client.post(url, content=rows, headers=authorize(site.hospital.file, Scope.OPERATE))
-    assert (refused.json()["code"], site.hospital.list_datasets()) == ("not_allowed", [])
+    assert (refused.json()["code"], list_datasets(site.hospital)) == ("not_allowed", [])
     job = client.post(url, content=rows).headers["Location"]
     assert client.get(job, params={"wait_s": 120}).json()["state"] == "succeeded"
-    assert site.hospital.list_datasets()[0].one_row_per_person
+    assert list_datasets(site.hospital)[0].one_row_per_person
 
 
 def test_a_contradiction_changes_nothing_and_a_mapping_resolves_it(
@@ -448,7 +452,7 @@ def test_files_that_were_replaced_by_hand_lose_the_declaration(
     file = site.home / "records/stays/train.jsonl"
     file.write_text(file.read_text() * 2)
     assert [refusal(site, each) for each in (per_record, private)] == [Rule.PRIVACY, None]
-    assert not site.hospital.list_datasets()[0].one_row_per_person
+    assert not list_datasets(site.hospital)[0].one_row_per_person
     site.run("approve", "--spec", per_record.file, "--dataset", "stays", "--yes", exit_code=3)
     site.run("waive", "stays", "--yes")
     site.run("waive", "stays", "--revoke")
@@ -509,4 +513,4 @@ def test_zipped_dicom_is_registered_by_patient_and_without_metadata(site: Site, 
         before,
     )
     assert not any(b"secret1" in each.read_bytes().lower() for each in site.home.rglob("*") if each.is_file())
-    assert site.hospital.withdraw([], [], [], ["SECRET1"], dry_run=False).records == 2
+    assert withdraw(site.hospital, [], [], [], ["SECRET1"], dry_run=False).records == 2

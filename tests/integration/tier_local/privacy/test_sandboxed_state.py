@@ -11,7 +11,9 @@ from tests.integration.tier_local.privacy.test_budget import approve_variant, si
 from tests.support.kind_tasks import DraftedTask, Site, run
 from tier_local.common.errors import PolicyRefusalError
 from tier_local.common.rules import Rule
+from tier_local.hospital.decisions import refuse_task
 from tier_local.hospital.hospital import Hospital
+from tier_local.hospital.withdrawal import withdraw
 from tier_local.nvflare.runners.sandbox_profiles import build_site_profile
 from tier_local.site.checkpoints import CHECKPOINTS_FOLDER
 from tier_local.site.policy.egress import ROW_MARKS, read_rows
@@ -74,7 +76,7 @@ def test_spent_budget_cannot_be_reset(site: Site, task: DraftedTask, attack: str
 def test_recovery_needs_every_task_that_was_charged(site: Site, task: DraftedTask) -> None:
     assert work_anew(site, task) is None
     other = approve_variant(site, task, name="other")
-    site.hospital.refuse_task(task.spec.digest)
+    refuse_task(site.hospital, task.spec.digest)
     run_in_sandbox(site, f"{ATTACK_MARKS}\nrm -rf ./*")
     recover(site, exit_code=2)
     assert work_anew(site, other) is Rule.PRIVACY_BUDGET
@@ -96,9 +98,9 @@ def test_a_restored_site_cannot_skip_the_recovery(site: Site, task: DraftedTask)
     "attack", ["rm records.sqlite", "rm records.sqlite records.key", "cp old/records.sqlite ."]
 )
 def test_opt_outs_cannot_be_undone(site: Site, task: DraftedTask, attack: str) -> None:
-    site.hospital.withdraw([], [], [], ["P0-1"], dry_run=False)
+    withdraw(site.hospital, [], [], [], ["P0-1"], dry_run=False)
     assert run_in_sandbox(site, "mkdir old && cp records.sqlite old") == 0
-    site.hospital.withdraw([], [], [], ["P0-2"], dry_run=False)
+    withdraw(site.hospital, [], [], [], ["P0-2"], dry_run=False)
     assert work_anew(site, task, "statistics") is None
     assert run_in_sandbox(site, f"{ATTACK_MARKS}\n{attack}") == 0
     assert {work_anew(site, task, kind) for kind in ("train", "statistics")} == {Rule.CONSENT}
@@ -109,7 +111,7 @@ def test_a_trigger_cannot_swallow_an_opt_out(site: Site) -> None:
     script = f"import sqlite3; sqlite3.connect('records.sqlite').executescript({trigger!r})"
     assert run_in_sandbox(site, script, sys.executable) == 0
     with pytest.raises(PolicyRefusalError) as refused:
-        site.hospital.withdraw([], [], [], ["P0-1"], dry_run=False)
+        withdraw(site.hospital, [], [], [], ["P0-1"], dry_run=False)
     assert refused.value.rule is Rule.CONSENT
 
 

@@ -17,7 +17,9 @@ from tests.support.simulated_network import SimulatedNetwork
 from tier_local.common.errors import SiteRefusalError
 from tier_local.common.network import Network
 from tier_local.common.rules import Rule
+from tier_local.hospital.decisions import approve_task
 from tier_local.hospital.doctor import _check_records
+from tier_local.hospital.withdrawal import withdraw
 from tier_local.learning.data.rejected import RejectedCounts
 from tier_local.learning.data.split import split_independently
 from tier_local.learning.kinds import load_kind
@@ -48,7 +50,7 @@ def count_tested(site: Site, task: DraftedTask) -> int:
 
 
 def grant(site: Site, task: DraftedTask, *uses: str) -> None:
-    site.hospital.approve_task(task.spec, build_grant("default", 5, uses))
+    approve_task(site.hospital, task.spec, build_grant("default", 5, uses))
 
 
 def test_the_grant_decides_who_is_tested(table: DraftedTask, tmp_path: Path) -> None:
@@ -57,7 +59,7 @@ def test_the_grant_decides_who_is_tested(table: DraftedTask, tmp_path: Path) -> 
     assert count_tested(site, table) == tenth
     grant(site, table, *VALIDATION_USES)
     assert count_tested(site, table) == 400
-    site.hospital.withdraw([], [], [], [f"P0-{at}" for at in range(10)], dry_run=False)
+    withdraw(site.hospital, [], [], [], [f"P0-{at}" for at in range(10)], dry_run=False)
     assert count_tested(site, table) == 390
     assert decode_refusal_rule(site.request(table, "train")) is Rule.DATASETS
     grant(site, table, "train", "evaluate", "statistics")
@@ -87,7 +89,7 @@ def test_the_cohort_accounts_for_every_row(table: DraftedTask, tmp_path: Path) -
     unlabelled = [row | {"label": None} for row in 2 * make_table(10, seed=1) + ROWS[:5]]
     (site := Site(tmp_path)).join(table, rows=ROWS + unlabelled)
     assert RejectedCounts.read(tmp_path / "records") == RejectedCounts(records=25, patients=10)
-    site.hospital.withdraw([], [], [], [f"P0-{at}" for at in range(10)], dry_run=False)
+    withdraw(site.hospital, [], [], [], [f"P0-{at}" for at in range(10)], dry_run=False)
     found = decode_success(site.request(table, "statistics")).statistics
     assert (found.records, found.excluded) == (390, {"rejected": 25, "withdrawn": 10, "unusable": 0})
     assert 0 <= count_tested(site, table) - found.test_records < 5

@@ -16,7 +16,9 @@ from contracts.api.status import SiteHeartbeat
 from contracts.digests import sha256_digest
 from contracts.task import TaskSpec
 from tests.support.task_specs import changed, task_spec
+from tier_local.hospital.decisions import plan_grant, refuse_task
 from tier_local.hospital.hospital import Hospital
+from tier_local.hospital.own_models import describe_final_model, personalize
 from tier_local.hospital.pause import pause_site
 from tier_local.learning.models.model_cache import model_path
 from tier_local.nvflare.provisioning.hospital import init_hospital, render_settings
@@ -66,7 +68,7 @@ class Network:
         return self.board.read_reports().sites["one"]
 
     def approve(self, uses: list[str] | None = None) -> None:
-        grant = self.hospital.plan_grant(SPEC, "notes", 3, uses, None, WEIGHTS)
+        grant = plan_grant(self.hospital, SPEC, "notes", 3, uses, None, WEIGHTS)
         approval.approve_task(self.hospital.settings.policy_file, SPEC.digest, grant)
 
     def get_ready(self) -> None:
@@ -112,7 +114,7 @@ def test_the_server_learns_whether_a_hospital_shares_its_status(network: Network
 def test_each_step_of_a_hospital_shows_at_the_server_and_in_the_egress_log(network: Network) -> None:
     network.offer()
     assert (network.read_state(), network.count_log_rows()) == (("offered", "decision"), 0)
-    network.hospital.refuse_task(SPEC.digest)
+    refuse_task(network.hospital, SPEC.digest)
     assert network.read_state() == ("refused", None)
     network.approve(["statistics"])
     assert network.read_state() == ("approved", "statistics_only")
@@ -187,7 +189,7 @@ def test_a_voided_model_is_not_used_and_its_replacement_is_announced(network: Ne
         (file := folder / f"{SPEC.digest}.safetensors").write_bytes(model)
         os.utime(file, (version, version))
         network.offer(is_over=True)
-        assert hospital.describe_final_model(SPEC).digest == sha256_digest(model)
+        assert describe_final_model(hospital, SPEC).digest == sha256_digest(model)
 
     deliver(1)
     (first,) = list_notices()
@@ -195,9 +197,9 @@ def test_a_voided_model_is_not_used_and_its_replacement_is_announced(network: Ne
     network.offer(is_over=True, waits=(owed,))
     assert (hospital.list_tasks()[0].waits, list_notices()) == ((owed,), [])
     with pytest.raises(UnknownItemError):
-        hospital.describe_final_model(SPEC)
+        describe_final_model(hospital, SPEC)
     with pytest.raises(UnknownItemError):
-        hospital.personalize(SPEC, None, None, None, print)
+        personalize(hospital, SPEC, None, None, None, print)
 
     deliver(2)
     (second,) = list_notices()
@@ -218,7 +220,7 @@ def test_a_hospital_sees_that_its_network_has_refused(network: Network, has_appr
 @pytest.mark.parametrize("refuser", ["one", "two"])
 def test_a_hospital_sees_whether_its_refusal_keeps_the_network_out(network: Network, refuser: str) -> None:
     network.offer()
-    network.hospital.refuse_task(SPEC.digest)
+    refuse_task(network.hospital, SPEC.digest)
     refusals = [
         Wait(party="network", name="aurora", cause="hospitals_refused", since_unix_s=9),
         Wait(party="hospital", name=refuser, cause="refused", since_unix_s=8),
@@ -231,7 +233,7 @@ def test_a_hospital_sees_whether_its_refusal_keeps_the_network_out(network: Netw
 
 def test_a_refusal_is_repeated_after_the_end(network: Network) -> None:
     network.offer()
-    network.hospital.refuse_task(SPEC.digest)
+    refuse_task(network.hospital, SPEC.digest)
     network.read_state()
     assert network.offer(is_over=True).decision == "refused"
 
@@ -242,7 +244,7 @@ def test_silence_of_the_node_or_the_site_is_a_wait(network: Network) -> None:
     assert [(each.party, each.cause) for each in network.hospital.list_tasks()[0].waits] == [
         ("hospital", "not_connected")
     ]
-    running = replace(network.hospital._read_task_view(), is_site_running=True)
+    running = replace(network.hospital.read_task_view(), is_site_running=True)
     assert [(each.party, each.cause) for each in running.summarize(SPEC.digest, SPEC).waits] == [
         ("network", "not_connected")
     ]
@@ -259,14 +261,14 @@ def test_consent_to_counts_cannot_be_turned_into_consent_to_training(network: Ne
         offers = (Offer(spec_digest=f"0x{first + each:064x}", task=None) for each in range(MAX_TASKS))
         network.inbox.update(OfferList(offers=tuple(offers)))
     network.offer(task=None)
-    assert network.hospital.plan_grant(SPEC, "notes").uses == ("statistics",)
+    assert plan_grant(network.hospital, SPEC, "notes").uses == ("statistics",)
     (network.hospital.settings.state_folder / approval.OFFERED_TASKS_FOLDER / f"{SPEC.digest}.json").unlink()
     network.inbox.update(OfferList(offers=()))
     network.offer(task=1)
     with pytest.raises(CommandError) as caught:
-        network.hospital.plan_grant(SPEC, "notes")
+        plan_grant(network.hospital, SPEC, "notes")
     assert caught.value.code == "no_use"
-    assert network.hospital.plan_grant(SPEC, "notes", uses=["train"]).uses == ("train",)
+    assert plan_grant(network.hospital, SPEC, "notes", uses=["train"]).uses == ("train",)
 
 
 def test_a_plugin_comes_with_its_task_and_leaves_with_it(network: Network) -> None:

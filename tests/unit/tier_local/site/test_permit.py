@@ -548,7 +548,8 @@ USER_FILE_READERS = {
 # These write, delete or list a data set's files, or pass their names to a permit.
 FILE_MANAGERS = {
     "cli/task",
-    "hospital/hospital",
+    "hospital/registration",
+    "hospital/withdrawal",
     "nvflare/provisioning/hospital",
     "hospital/doctor",
     "site/timing",
@@ -577,7 +578,7 @@ FILE_MANAGERS = {
         ),
         (
             r"\bLocalWork\b",
-            {"site/permit", "site/doctor", "site/timing", "hospital/personalization", "hospital/hospital"},
+            {"site/permit", "site/doctor", "site/timing", "hospital/personalization", "hospital/leakage"},
         ),
         (r"\bInventory\b", {"site/permit", "site/timing", "hospital/doctor", "hospital/hospital"}),
     ],

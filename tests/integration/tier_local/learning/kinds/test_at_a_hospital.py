@@ -10,6 +10,7 @@ from tests.support.kind_data import make_series, make_table, write_rows
 from tests.support.kind_tasks import DraftedTask, Site, run
 from tests.support.replies import decode_refusal_rule, decode_success
 from tier_local.common.rules import Rule
+from tier_local.hospital.withdrawal import withdraw
 from tier_local.messages import is_failure
 from tier_local.site.policy.egress import lock_egress_log
 
@@ -44,7 +45,7 @@ def test_each_task_uses_its_data_set_and_a_withdrawal_covers_all(
     assert not any(b"P0-" in file.read_bytes() for file in site.home.rglob("*") if file.is_file())
 
     patients = [f"P0-{number}" for number in range(10)]
-    assert site.hospital.withdraw([], [], [], patients, dry_run=False).records == 20
+    assert withdraw(site.hospital, [], [], [], patients, dry_run=False).records == 20
     assert [count(site, task).records for task in (table, series)] == [190, 50]
 
     site.run("dataset", "--delete", "stays", "--revoke-tasks")
@@ -87,7 +88,7 @@ def test_statistics_need_the_hospitals_consent(site: Site, table: DraftedTask) -
 def test_patients_with_the_same_row_are_told_apart(site: Site, table: DraftedTask, tmp_path: Path) -> None:
     rows = [row | {"age": 50, "lactate": 2} for row in make_table(300)]
     site.join(table, rows=rows)
-    site.hospital.withdraw([], [], [], ["P0-1"], dry_run=False)
+    withdraw(site.hospital, [], [], [], ["P0-1"], dry_run=False)
     assert count(site, table).records == 295
     anonymous = write_rows(
         tmp_path / "rows", [{name: row[name] for name in table.spec.data.columns} for row in rows]
@@ -111,7 +112,7 @@ def test_a_data_set_without_patients_does_not_prevent_a_withdrawal(site: Site, t
     site.join(
         table, "unnamed", [{name: row[name] for name in table.spec.data.columns} for row in make_table(50)]
     )
-    done = site.hospital.withdraw([], [], [], ["P0-1"], dry_run=False)
+    done = withdraw(site.hospital, [], [], [], ["P0-1"], dry_run=False)
     assert (done.records_by_dataset, done.blocked_datasets) == ({"named": 1, "unnamed": 0}, ["unnamed"])
     assert decode_refusal_rule(site.request(table, "train")) is Rule.CONSENT
 

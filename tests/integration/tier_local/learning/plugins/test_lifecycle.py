@@ -14,6 +14,7 @@ from tests.support.plugins import make_wheel
 from tests.support.replies import decode_refusal_rule, decode_success
 from tests.support.simulated_network import SimulatedNetwork
 from tier_local.common.rules import Rule
+from tier_local.hospital.registration import check_dataset
 from tier_local.learning.plugins.store import install_plugin
 from tier_local.messages import is_failure
 
@@ -40,7 +41,7 @@ def test_the_template_runs_only_while_its_digest_is_approved(tmp_path: Path) -> 
     for work in ("train", "evaluate", "statistics"):
         assert decode_refusal_rule(site.request(task, work)) is Rule.PLUGINS
     with pytest.raises(MachineStateError):
-        site.hospital.check_dataset(task.spec, task.rows, (), print, register=None)
+        check_dataset(site.hospital, task.spec, task.rows, (), print, register=None)
     assert str(installed.code_folder) not in sys.path
 
     site.run("plugin", "--approve", digest, "--wheel", wheel, "--yes")

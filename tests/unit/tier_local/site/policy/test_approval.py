@@ -27,6 +27,7 @@ from tier_local.hospital.cli import app
 from tier_local.hospital.doctor import hospital_checks
 from tier_local.hospital.hospital import Hospital
 from tier_local.hospital.maintenance import upgrade
+from tier_local.hospital.review import review_task
 from tier_local.messages import Meta, decode_heartbeat, encode_request
 from tier_local.nvflare.provisioning.hospital import HospitalSettings, render_settings
 from tier_local.site.handlers import handle_request
@@ -371,7 +372,7 @@ def test_a_specs_text_cannot_control_or_flood_the_terminal(hospital: HospitalSet
     labels = [f"{number}{hostile}" + "x" * 150 for number in range(1000)]
     data = DATA | {"labels": labels, "system": hostile * 400, "prompt": hostile + "{text}"}
     spec = make_spec(data=data, purpose="\u202e\x9b2J")
-    lines = Hospital(Path(), hospital).review_task(spec).describe_fully().split("\n")
+    lines = review_task(Hospital(Path(), hospital), spec).describe_fully().split("\n")
     assert all(line.isprintable() for line in lines)
     assert sum(line.strip().startswith("Digest") for line in lines) == 1
     assert sum(map(len, lines)) < 6000

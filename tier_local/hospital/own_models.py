@@ -1,0 +1,210 @@
+"""The models that a hospital keeps: the one that its network delivered, and its own ones built on that."""
+
+import tempfile
+import time
+import zipfile
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+from pydantic import BaseModel
+
+from collegium.common.machine.errors import MachineStateError, UnknownItemError
+from collegium.common.system.files import atomic_writer
+from contracts.adapter.manifest import Buffer
+from contracts.digests import digest_chunks, sha256_digest
+from contracts.task import TaskSpec
+from contracts.task.parent import read_parent
+from tier_local.common.errors import InvalidInputError, PluginError
+from tier_local.common.files import mmap_chunks
+from tier_local.hospital.hospital import Hospital
+from tier_local.learning.data.mapping import SiteMapping
+from tier_local.learning.evaluation.calibration import Calibration
+from tier_local.learning.evaluation.results import COMPARISON_FILE, FEDERATED, SHARED, Evaluation
+from tier_local.nvflare.provisioning import hospital as provisioning
+from tier_local.nvflare.runners.sandbox_profiles import build_site_profile
+from tier_local.site.final_models import iter_final_model
+from tier_local.site.policy import approval
+
+_SECONDS_BETWEEN_PROGRESS = 5.0
+
+
+class FinalModel(BaseModel):
+    """The model that the network delivered. Compare `digest`, that of the stored file, with the chain's."""
+
+    digest: str
+    size_bytes: int
+
+
+def describe_final_model(hospital: Hospital, spec: TaskSpec) -> FinalModel:
+    """Hash the model that the network has delivered for a task."""
+    _require_delivered(hospital, spec)
+    digest = digest_chunks(_iter_final_model(hospital, spec))
+    return FinalModel(digest=digest, size_bytes=spec.manifest.file_bytes)
+
+
+def personalize(
+    hospital: Hospital,
+    spec: TaskSpec,
+    model: Buffer | None,
+    digest: str | None,
+    rounds: int | None,
+    progress: Callable[[str], None],
+) -> Evaluation:
+    """Fine-tune an approved task's shared model, and compare it with training alone.
+
+    Args:
+        hospital: The hospital.
+        spec: The task.
+        model: The contents of the shared model's file. None uses the one that the network delivered.
+        digest: The digest that the chain has for that file. For the delivered model, None trusts the
+            network, whose digest the site has checked on arrival.
+        rounds: Default: those of the task's privacy budget, its schedule or the default terms.
+        progress: Receives a message every few seconds.
+    """
+    hospital.require_approved(spec)
+    if model is None:
+        if digest is None:
+            _require_delivered(hospital, spec)
+        # A copy, because the site's jobs could change the file after it is checked.
+        model = mmap_chunks(_iter_final_model(hospital, spec))
+    elif digest is None:
+        raise InvalidInputError("a model that your network did not deliver needs its digest on the chain")
+    if digest is None:
+        digest = sha256_digest(model)
+        progress(f"using the delivered model {digest}, without comparing that digest with the chain's")
+    shared, site = read_parent(spec, digest, model), hospital.settings.site_file()
+    folder, sandbox = _get_results_folder(hospital, spec.digest), build_site_profile(site)
+    for path in (hospital.settings.kit, *sandbox.read, *sandbox.write):
+        if folder.resolve().is_relative_to(path.resolve()):
+            message = f"the site's jobs can read {path}, which would hold the results; change {hospital.file}"
+            raise MachineStateError(message, "results_exposed")
+    # Imported late, because it loads PyTorch.
+    from tier_local.hospital.personalization import FinishedTask, personalize
+
+    rounds = rounds or approval.count_planned_rounds(spec)
+    return personalize(site, FinishedTask(spec, shared, rounds), folder, _throttle(progress))
+
+
+def find_results(hospital: Hospital, digest: str) -> Path:
+    """Return the folder with the hospital's own models for a task, which `collegium.Run` can open."""
+    if not _has_results(hospital, digest):
+        raise UnknownItemError(
+            f"the hospital has no models for the task {digest}: personalize its model first"
+        )
+    return _get_results_folder(hospital, digest)
+
+
+def read_comparison(hospital: Hospital, digest: str) -> Evaluation:
+    """Return the result of a task's last `personalize`."""
+    return Evaluation.model_validate_json((find_results(hospital, digest) / COMPARISON_FILE).read_bytes())
+
+
+def recalibrate_model(
+    hospital: Hospital,
+    digest: str,
+    adapter: str | None,
+    file: Path,
+    mapping: SiteMapping,
+    progress: Callable[[str], None],
+) -> Calibration | None:
+    """Fit the risks of one of the hospital's own models to a file with outcomes, for later exports."""
+    from tier_local.learning.run import Run
+
+    run = Run.load(find_results(hospital, digest), hospital.settings.model_cache)
+    hospital.require_plugin(run.spec)
+    progress(f"recalibrating {adapter or run.default_adapter}")
+    fitted = run.recalibrate(file, mapping=mapping.to_tables(), adapter=adapter)
+    for export in run.folder.glob("export*.zip"):
+        export.unlink()
+    return fitted
+
+
+def get_export_file(hospital: Hospital, digest: str, adapter: str) -> Path:
+    """Return where `export_model` puts one of a task's models."""
+    return _get_results_folder(hospital, digest) / f"export-{adapter}.zip"
+
+
+def require_exportable(hospital: Hospital, digest: str, adapter: str | None) -> None:
+    """Raise unless the hospital has this model. Before `personalize`, it has only the delivered one."""
+    if adapter not in (None, SHARED) or _has_results(hospital, digest):
+        find_results(hospital, digest)
+    else:
+        _require_delivered(hospital, spec := hospital.find_approved(digest))
+        next(_iter_final_model(hospital, spec))
+
+
+def export_model(
+    hospital: Hospital, digest: str, adapter: str | None, progress: Callable[[str], None], *, merged: bool
+) -> str:
+    """Export one of the hospital's own models, or else the delivered one, and return the model's name."""
+    from tier_local.learning.kinds.base import is_merged_by_default
+    from tier_local.learning.models import model_cache
+    from tier_local.learning.run import Run
+
+    require_exportable(hospital, digest, adapter)
+    cache = hospital.settings.model_cache
+    with tempfile.TemporaryDirectory() as scratch:
+        if _has_results(hospital, digest):
+            run = Run.load(find_results(hospital, digest), cache)
+            name = adapter or run.default_adapter
+        else:
+            run = Run.create(Path(scratch, "run"), hospital.find_offer(digest), model_cache=cache)
+            name, adapter = SHARED, None
+            run.add_adapter(FEDERATED, mmap_chunks(_iter_final_model(hospital, run.spec)))
+        hospital.require_plugin(run.spec)
+        progress(f"exporting {name}")
+        # After a failure, nobody must take an earlier export for this one.
+        (target := get_export_file(hospital, digest, name)).unlink(missing_ok=True)
+        base, model = None, run.spec.base_model
+        if not (merged or is_merged_by_default(run.spec.adapter) or model.source.kind == "hub"):
+            # Under its bare name, PEFT would load whatever Hugging Face has that is called so.
+            base = str(model_cache.find(model, cache))
+        try:
+            exported = run.export(Path(scratch, "model"), adapter=adapter, merged=merged, base=base)
+        except PluginError:
+            # More roles may read a job's error than may download the weights that the plugin got.
+            raise PluginError("the plugin's export failed; `collegium export` shows why") from None
+        for folder in (target.parent.parent, target.parent):
+            folder.mkdir(mode=0o700, exist_ok=True)
+        with atomic_writer(target, is_private=True) as file, zipfile.ZipFile(file, "w") as archive:
+            for path in sorted(exported.rglob("*")):
+                archive.write(path, path.relative_to(exported))
+    return name
+
+
+def _require_delivered(hospital: Hospital, spec: TaskSpec) -> None:
+    """Raise while the node owes the site a model, because the one that it has may be outdated."""
+    if hospital.read_task_view().summarize(spec.digest, None).own_cause == "undelivered":
+        raise UnknownItemError(
+            f"the network has not delivered the current model of the task {spec.digest}; "
+            "`collegium hospital tasks` shows why"
+        )
+
+
+def _iter_final_model(hospital: Hospital, spec: TaskSpec) -> Iterator[bytes]:
+    try:
+        yield from iter_final_model(hospital.settings.state_folder, spec)
+    except FileNotFoundError:
+        raise UnknownItemError(f"the network has not delivered the model of the task {spec.digest}") from None
+    except OSError as error:
+        message = f"the delivered model is unusable: {error.strerror or error}; ask your network for the file"
+        raise MachineStateError(message, "invalid_model") from error
+
+
+def _has_results(hospital: Hospital, digest: str) -> bool:
+    return (_get_results_folder(hospital, digest) / COMPARISON_FILE).exists()
+
+
+def _get_results_folder(hospital: Hospital, digest: str) -> Path:
+    return hospital.file.with_name(provisioning.RESULTS_FOLDER) / digest
+
+
+def _throttle(progress: Callable[[str], None]) -> Callable[[str, int, int], None]:
+    next_s: dict[str, float] = {}
+
+    def report(stage: str, done: int, total: int) -> None:
+        if time.monotonic() >= next_s.get(stage, 0):
+            next_s[stage] = time.monotonic() + _SECONDS_BETWEEN_PROGRESS
+            progress(f"{stage}, {done} of {total}")
+
+    return report
