@@ -95,16 +95,18 @@ class Pool:
 
     @cached_property
     def rivals(self) -> list[Estimate]:
-        """The results of all but one report that contradict a `result` which no majority confirms."""
-        if (
-            len(self._senders) < 2
-            or self.outlier is not None
-            or not self.result
-            or self._is_confirmed(self.result)
-        ):
+        """The results of all but one report that contradict `result`, unless a majority prefers that."""
+        if self.outlier is not None or not (result := self.result):
             return []
-        point = Estimate(value=self.result.value, low=self.result.value, high=self.result.value)
-        return [each for each in self._without.values() if each and not self._supports(each, point)]
+        # A report whose interval is wide enough to support both decides nothing.
+        backers = [each for each in self._own.values() if each and self._supports(each, result)]
+        return [
+            rival
+            for rival in self._without.values()
+            if rival
+            and not self._supports(rival, _to_point(result))
+            and not self._is_majority(sum(not self._supports(each, _to_point(rival)) for each in backers))
+        ]
 
     @cached_property
     def _senders(self) -> list[str]:
@@ -179,6 +181,10 @@ def choose_main_metric(reports: Collection[CohortStatistics], data: Data | None)
             return main
     shared = [name for name in set().union(*names) if 2 * sum(name in each for each in names) >= len(names)]
     return min(shared, key=lambda name: (name != "auroc", rank_metric(name)), default="auroc")
+
+
+def _to_point(result: Estimate) -> Estimate:
+    return Estimate(value=result.value, low=result.value, high=result.value)
 
 
 def _add_margin(share: float) -> float:

@@ -119,6 +119,16 @@ def test_networks_that_are_too_small_for_a_value_do_not_shield_a_false_report():
     assert combine(HONEST["auroc"] | tiny | {"x": PERFECT}).influence.is_left_out
 
 
+@pytest.mark.parametrize("claimed", [0.45, 0.88])
+def test_a_network_whose_interval_allows_both_results_confirms_neither(claimed):
+    right, wrong = round(claimed * BILLION), round((1 - claimed) * BILLION)
+    honest = {"large": draw_risks(8000), "small": build_risks((-3, 3, 21), (-1, 7, 9))}
+    found = combine(honest | {"x": build_risks((-3, wrong, right), (-1, right, wrong))}).overall
+    main, true = found.metrics["auroc"], combine(honest).overall.metrics["auroc"]
+    assert found.dispute == "unresolved"
+    assert main.low <= true.value <= main.high
+
+
 def test_of_two_networks_that_contradict_each_other_the_interval_has_both():
     found = combine({"a": HONEST["auroc"]["a"], "x": PERFECT})
     for result in (found.overall, found.subgroups["sex"]["f"]):
