@@ -150,6 +150,11 @@ class VoterMetric(MetricValue):
             return None
         return judge(self.name, self.value, self.low, self.high, self.trivial)
 
+    @property
+    def is_hidden(self) -> bool:
+        """Whether the noise leaves nearly all of a score's range possible."""
+        return self.has_noise and self.name not in ERROR_METRICS and self.high - self.low > 0.9
+
     def with_initial(self, initial: "VoterMetric | None") -> "VoterMetric":
         """Return a copy with the initial adapter's result, if there is one of the same metric."""
         if initial is None or initial.name != self.name:
@@ -165,6 +170,9 @@ class VoterMetric(MetricValue):
         """
         name, source = mode((each.name, each.source) for each in reports)
         same = [each for each in reports if (each.name, each.source) == (name, source)]
+        if len(same) % 2 == 0 and (hidden := [each for each in same if each.is_hidden]):
+            # It would be the worse one, by its noise alone. The rest have a single middle value.
+            same.remove(min(hidden, key=lambda each: (each.value, each.low, each.high)))
         starts = [each.initial for each in same if each.initial]
         trivials = [each.trivial for each in same if each.trivial is not None]
         return cls(
@@ -177,9 +185,8 @@ class VoterMetric(MetricValue):
         )
 
     def __str__(self) -> str:
-        # The noise leaves a score's whole range possible.
-        is_hidden = self.has_noise and self.name not in ERROR_METRICS and self.high - self.low > 0.9
-        text = f"{self.name} {'?' if is_hidden else f'{self.value:.3f}'} [{self.low:.3f}, {self.high:.3f}]"
+        value = "?" if self.is_hidden else f"{self.value:.3f}"
+        text = f"{self.name} {value} [{self.low:.3f}, {self.high:.3f}]"
         text += " with noise" if self.has_noise else ""
         text += "" if self.trivial is None else f" (trivial {self.trivial:.3f})"
         if self.verdict in (None, "better"):

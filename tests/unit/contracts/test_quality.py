@@ -113,3 +113,14 @@ def test_a_minority_cannot_move_a_result_beyond_the_honest_ones(name: str, hones
         assert not found.has_noise
         for field in ("value", "low", "high", "trivial"):
             assert getattr(reports[0], field) <= getattr(found, field) <= getattr(reports[-1], field)
+
+
+@pytest.mark.parametrize("pairs", [1, 2])
+def test_a_voter_too_small_for_a_value_hides_neither_the_curve_nor_harm(pairs: int) -> None:
+    noise = {"has_noise": True}
+    tiny = build_metric("auroc", 0.5, 0.5, reach=0.5).model_copy(update=noise)
+    large = [build_metric("auroc", value, 0.5).model_copy(update=noise) for value in (0.8, 0.6)]
+    curve = [VoterMetric.from_reports([tiny, each] * pairs) for each in large]
+    assert curve == large
+    played = [PlayedRound(number, metric=each) for number, each in enumerate(curve, 1)]
+    assert find_first_alert(played, 10) == (2, "model_harmed")
