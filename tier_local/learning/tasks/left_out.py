@@ -4,6 +4,7 @@ A model that is trained on the rest describes other patients than the hospital h
 letters. A rejected record counts whole, and a truncated one with the share of its tokens that is cut off.
 """
 
+import math
 from collections.abc import Mapping
 
 from contracts.sanitize import sanitize_line
@@ -40,8 +41,8 @@ def explain_left_out(losses: Mapping[str, float], records: int, limit: float) ->
         else "Correct the export, or remove the rows that do not belong to the cohort"
     )
     return sanitize_line(
-        f"the task would leave out {lost / records:.0%} of the {records:,} records, but at most {limit:.0%} "
-        f"may be ({listed}). {remedy}"
+        f"the task would leave out {math.ceil(lost):,} of the {records:,} records, but at most "
+        f"{100 * limit:g}% may be ({listed}). {remedy}"
     )
 
 
@@ -55,5 +56,8 @@ def refuse_left_out(
         if (problem := explain_left_out(own, records[site], limit))
     ]
     if problems:
-        accept = f"If that is intended, start a mapping file (--mapping) with `{MAX_LEFT_OUT_KEY} = 1`"
+        # No more than this export needs, so that the limit still protects the next one.
+        share = max(sum(own.values()) / records[site] for site, own in losses.items() if records[site])
+        setting = f"{MAX_LEFT_OUT_KEY} = {min(1, (math.floor(100 * share) + 1) / 100):g}"
+        accept = f"If that is intended, start a mapping file (--mapping) with `{setting}`"
         raise DataLeftOutError(".\n".join([*problems, accept]))
