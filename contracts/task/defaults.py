@@ -337,7 +337,7 @@ def _recommend_for_private_language_model(given: DraftSettings) -> DraftSettings
 
 
 def _recommend_for_private_scratch(given: DraftSettings) -> DraftSettings:
-    """Keep a new risk model calibrated, and limit the harm of a proposal that the votes let through."""
+    """Keep a new model calibrated, and limit the harm of a proposal that the votes let through."""
     median = {"rule": "geometric_median", "iterations": 8, "smoothing": 1e-6, "clip_to_median": True}
     median |= {"weights": "size"} if _is_weighted(given) else {}
     is_median = get_setting(given, "aggregation.rule", median["rule"]) == median["rule"]
@@ -345,7 +345,7 @@ def _recommend_for_private_scratch(given: DraftSettings) -> DraftSettings:
     is_regression = _get_tags(given).is_tabular and not predicts_risks
     return {
         "training": {"max_grad_norm": _REGRESSION_CLIP_NORM} if is_regression else {},
-        "privacy": {"calibrated": True if predicts_risks else None},
+        "privacy": {"calibrated": True if predicts_risks or is_regression else None},
         "aggregation": median if is_median else {},
     }
 

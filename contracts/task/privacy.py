@@ -85,6 +85,7 @@ class DifferentialPrivacy(SpecModel):
             A, it starts at the labels' mix. A patient's gradient gets the clip norm times the error
             of their prediction. Plain clipping shortens the gradients of rare labels most. This does not
             affect ε. A survival model's error is its martingale residual, weighted by the survival.
+            A table's regression instead clips its intercept separately, which keeps its mean right.
     """
 
     unit: PrivacyUnit

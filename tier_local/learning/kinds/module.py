@@ -635,7 +635,7 @@ class ModuleModel(TaskModel[ArrayExample]):
         with torch.random.fork_rng(devices=[]):
             torch.manual_seed(spec.training.seed)
             module = kind.build_model().to(device)
-            if spec.is_calibrated:
+            if spec.is_calibrated and (spec.data.labels or spec.data.tags.has_censoring):
                 self.calibrated_bias = start_at_label_shares(kind, module)
             self.output_bias = kind.get_output_bias(module)
             self.adapter = kind.attach(module, spec.adapter)

@@ -31,6 +31,8 @@ from tier_local.privacy.noise import sample_gaussian, sample_index
 
 _MAX_PER_EXAMPLE_BYTES = 256 << 20
 _NOISE_BLOCK_SIZE = 1 << 18
+_MAX_ERROR, _INTERCEPT_SHARE = 10, 0.6
+"""An intercept's gradient is clipped at this many standard deviations, and gets this share of the norm."""
 
 
 class _ClippedSum:
@@ -43,6 +45,8 @@ class _ClippedSum:
 
     def add(self, gradients: Gradients) -> None:
         tensors, count = gradients.tensors, len(gradients.losses_B)
+        if self._model.intercept is not None:
+            tensors = _clip_apart(self._model, tensors, self._clip_norm)
         # Row by row, because a float32 norm over millions of values comes out too small.
         row_norms = [vector_norm(each, dim=-1, dtype=torch.float32).reshape(count, -1) for each in tensors]
         norms_B = torch.cat(row_norms, dim=1).square().sum(dim=1).sqrt()
@@ -156,6 +160,28 @@ def _add_shared_passes(
             total.add(result)
         del result
     return others
+
+
+def _clip_apart(model: TaskModel[Any], gradients: Sequence[Tensor], clip_norm: float) -> list[Tensor]:
+    """Clip a regression's intercept and its other weights separately, to a joint norm of `clip_norm`.
+
+    Clipping shortens large errors, which on a skewed target are all on one side. One number bears much more
+    noise than the rest, so the intercept can spare them, and keeps the mean prediction right.
+    """
+    pairs = [
+        (each is model.intercept, x)
+        for each, x in zip(model.adapter.list_trainable(), gradients, strict=True)
+    ]
+    norms_B = vector_norm(
+        torch.cat([each.flatten(1) for is_bias, each in pairs if not is_bias], dim=1), dim=1
+    )
+    factors_B = (math.sqrt(1 - _INTERCEPT_SHARE**2) * clip_norm / norms_B).clamp(max=1)
+    return [
+        (each / _MAX_ERROR).clamp(-1, 1) * _INTERCEPT_SHARE * clip_norm
+        if is_bias
+        else torch.einsum("b,b...->b...", factors_B, each)
+        for is_bias, each in pairs
+    ]
 
 
 def _compute_factors(

@@ -368,9 +368,11 @@ class Learner:
         earlier_steps = max(earlier.steps.values(), default=0) if earlier else 0
         rates = compute_learning_rates(training, round_number, steps, earlier_steps)
         for index in range(len(losses), len(steps)):
-            for group in optimizer.param_groups:
-                group["lr"] = rates[index] * group["factor"]
             step = steps.start + index
+            for group in optimizer.param_groups:
+                # A round must not end with a long step, which Adam takes however small the gradient is.
+                left = min(1, 1.5 * (1 - step / max(1, steps.total - 1)))
+                group["lr"] = rates[index] * group["factor"] ** left
             optimizer.zero_grad(set_to_none=True)
             loss_nats, tokens, diverged = backward(index, partial(progress, step, steps.total))
             optimizer.step()

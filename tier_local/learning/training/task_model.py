@@ -119,7 +119,8 @@ class TaskModel(ABC, Generic[ExampleT]):
         output_bias: The logits' bias, if the model is known to have one.
         is_calibrated_by_loss: Whether the task is calibrated, but the logits have no trained bias.
         baseline_hazards: The weights of a survival model whose gradient is no multiple of that bias's.
-        rate_factors: The multiple of the learning rate for some of the adapter's parameters, by name.
+        intercept: A calibrated regression's bias, whose gradient is the error in standard deviations.
+        rate_factors: The multiple of the learning rate for some parameters, by name, at the start of a round.
     """
 
     adapter: AttachedAdapter
@@ -131,6 +132,7 @@ class TaskModel(ABC, Generic[ExampleT]):
     output_bias: torch.Tensor | None = None
     is_calibrated_by_loss: bool = False
     baseline_hazards: torch.Tensor | None = None
+    intercept: torch.Tensor | None = None
     rate_factors: Mapping[str, float] = MappingProxyType({})
 
     @property

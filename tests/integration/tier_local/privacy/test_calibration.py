@@ -25,7 +25,7 @@ from tier_local.learning.tasks.check import load_records
 from tier_local.learning.training.learner import Learner
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
-TABLE, SURVIVAL = "tabular-classification", "tabular-survival"
+TABLE, SURVIVAL, REGRESSION = "tabular-classification", "tabular-survival", "tabular-regression"
 
 
 def make_rows(count: int, seed: int) -> Rows:
@@ -101,7 +101,7 @@ def make_outcomes(count: int, seed: int, scale: float) -> Rows:
 
 
 @pytest.mark.parametrize(
-    ("kind", "scale", "options"), [(SURVIVAL, 20, {"times": [0.5, 1]}), ("tabular-regression", 3, {})]
+    ("kind", "scale", "options"), [(SURVIVAL, 20, {"times": [0.5, 1]}), (REGRESSION, 3, {})]
 )
 def test_the_hospital_decides_the_mean_prediction_and_not_the_sample(
     kind: str, scale: float, options: dict[str, object]
@@ -118,13 +118,31 @@ def test_the_hospital_decides_the_mean_prediction_and_not_the_sample(
     assert np.mean([each["prediction"] for each in predicted]) == pytest.approx(observed, rel=0.18)
 
 
+@pytest.mark.parametrize("is_calibrated", [True, False])
+def test_the_intercepts_gradients_cancel_at_the_mean_of_a_skewed_target(is_calibrated):
+    random = np.random.default_rng(1)
+    rows = [
+        {
+            "patient_id": at,
+            "target": random.lognormal(),
+            **dict(zip("abcdefgh", random.normal(size=8), strict=True)),
+        }
+        for at in range(400)
+    ]
+    options = {"target_mean": float(np.mean([row["target"] for row in rows]))}
+    task = collegium.draft(rows, kind=REGRESSION, options=options)
+    learner, examples = load(task if is_calibrated else task.update(privacy={"calibrated": False}), rows)
+    gradients = [sum_gradients(learner, [[each]], clip_norm=4)[-1] for each in examples]
+    assert (abs(np.mean(gradients)) < 0.02 * np.std(gradients)) == is_calibrated
+
+
 @pytest.mark.parametrize("scale", [1e-25, 0.1, 10, 1e10, 1e30])
-@pytest.mark.parametrize("kind", [TABLE, SURVIVAL, "image-classification"])
+@pytest.mark.parametrize("kind", [TABLE, SURVIVAL, REGRESSION, "image-classification"])
 def test_no_parent_lets_a_patient_exceed_the_clip_norm(kind: str, scale: float) -> None:
-    rows = TABLES.get(kind) or kind_data.make_images(60)
+    rows = make_outcomes(300, 1, 3) if kind == REGRESSION else TABLES.get(kind) or kind_data.make_images(60)
     rows = [row | {"patient_id": at} for at, row in enumerate(rows)]
     learner, examples = load(collegium.draft(rows, kind=kind), rows)
-    assert learner.model.calibrated_bias is not None
+    assert (learner.model.intercept if kind == REGRESSION else learner.model.calibrated_bias) is not None
     random, tensors = np.random.default_rng(1), learner.model.adapter.extract()
     learner.with_adapter(
         {name: scale * random.standard_normal(each.shape, np.float32) for name, each in tensors.items()}
@@ -161,8 +179,8 @@ def test_a_plugins_model_needs_a_bias_for_its_logits(
     Learner(kind, task.update(privacy={"calibrated": False}).spec, ComputeOptions(threads=1))
 
 
-def test_a_regression_cannot_be_calibrated() -> None:
-    spec = collegium.draft(kind_data.make_stays(100), kind="tabular-regression").spec
+def test_a_forecast_cannot_be_calibrated() -> None:
+    spec = collegium.draft(kind_data.make_series(100), kind="forecasting").spec
     with pytest.raises(InvalidTaskSpecError, match=r"privacy\.calibrated"):
         changed(spec, privacy=spec.privacy.model_dump() | {"calibrated": True})
 
