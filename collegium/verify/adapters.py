@@ -197,7 +197,7 @@ class ArtifactChecks:
         files = {digest: self._load_proposal(parent, digest, round_number, node) for node, digest in accepted}
         weights = weigh_proposals(self.spec, files, lambda digest, size: files[digest].data[:size])
         contributions = [
-            Contribution(node, digest, files[digest].tensors, weights[digest]) for node, digest in accepted
+            Contribution(node, digest, files[digest].tensors, *weights[digest]) for node, digest in accepted
         ]
         try:
             aggregate = next_parent(self.spec, parent, contributions).digest

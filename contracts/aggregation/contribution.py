@@ -45,12 +45,14 @@ class Contribution:
         digest: The digest of the file that the adapter came from.
         tensors: The adapter's tensors.
         weight: Ignored by unweighted rules. If all weights are 0, they count as equal.
+        size: The records that the network states, or 0. No rule reads it.
     """
 
     node: str
     digest: str
     tensors: Tensors
     weight: int = 1
+    size: int = 0
 
 
 def aggregate(

@@ -12,7 +12,7 @@ from statistics import median_low
 MAX_MEDIAN_RATIO = 2
 MIN_SITE_CAP = 25
 """The `min_cap` for hospitals, in records, so that five patients are not half of a two-hospital network."""
-_MAX_SIZE = 1 << 32
+MAX_SIZE = 1 << 32
 _FRACTION_BITS = 8
 
 
@@ -32,7 +32,7 @@ def cap_weights(sizes: Sequence[int], min_cap: int = 1) -> list[int]:
         assert cap_weights([100, 150, 200, 10_000]) == [100, 150, 200, 300]
         ```
     """
-    median = min(median_low([size for size in sizes if size] or [1]), _MAX_SIZE)
+    median = min(median_low([size for size in sizes if size] or [1]), MAX_SIZE)
     filled = [size or median for size in sizes]
     if len(sizes) <= 2:
         return [min(size, max(median, min_cap)) for size in filled]
@@ -56,5 +56,5 @@ def compute_network_weights(records: Mapping[str, int]) -> dict[str, int]:
     Args:
         records: The number of records that each proposal states, by its digest; 0 if it states none.
     """
-    roots = [math.isqrt(min(count, _MAX_SIZE) << 2 * _FRACTION_BITS) for count in records.values()]
+    roots = [math.isqrt(min(count, MAX_SIZE) << 2 * _FRACTION_BITS) for count in records.values()]
     return dict(zip(records, cap_weights(roots), strict=True))

@@ -20,7 +20,7 @@ from contracts.adapter.delta_file import DeltaFormat
 from contracts.adapter.manifest import Buffer, ChunkReader, Manifest, Tensors
 from contracts.aggregation.exact_products import single_threaded_blas
 from contracts.aggregation.spec import get_weighting
-from contracts.aggregation.weights import compute_network_weights
+from contracts.aggregation.weights import MAX_SIZE, compute_network_weights
 from contracts.errors import InvalidAdapterError
 from contracts.task import TaskSpec
 from contracts.task.compression import QuantizedDelta
@@ -170,10 +170,17 @@ def open_proposal(spec: TaskSpec, parent: Tensors, path: Path) -> Tensors:
     return file_format.open(parent, max(0, path.stat().st_size - header_bytes), read)
 
 
+class Weighting(NamedTuple):
+    """A proposal's `weight` and `size`, as in a `Contribution`."""
+
+    weight: int
+    size: int
+
+
 def weigh_proposals(
     spec: TaskSpec, digests: Iterable[str], read_start: Callable[[str, int], Buffer]
-) -> dict[str, int]:
-    """Return the weights of a round's accepted proposals in the aggregate, by digest.
+) -> dict[str, Weighting]:
+    """Return the weights and stated sizes of a round's accepted proposals, by digest.
 
     Args:
         spec: The task.
@@ -182,7 +189,8 @@ def weigh_proposals(
             called if the task weights networks equally.
     """
     if not (header_bytes := get_proposal_format(spec).header_bytes):
-        return dict.fromkeys(digests, 1)
-    return compute_network_weights(
-        {digest: int.from_bytes(read_start(digest, header_bytes), "little") for digest in digests}
-    )
+        return dict.fromkeys(digests, Weighting(1, 0))
+    sizes = {
+        each: min(int.from_bytes(read_start(each, header_bytes), "little"), MAX_SIZE) for each in digests
+    }
+    return {each: Weighting(weight, sizes[each]) for each, weight in compute_network_weights(sizes).items()}

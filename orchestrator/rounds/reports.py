@@ -41,5 +41,5 @@ def compute_weight_shares(artifacts: ArtifactStore, spec_digest: str, state: Rou
         )
     except (ApiError, ProtocolError):
         return {}
-    total = sum(weights.values())
-    return {node: weights[digest] / total / copies[digest] for node, digest in accepted.items()}
+    total = sum(each.weight for each in weights.values())
+    return {node: weights[digest].weight / total / copies[digest] for node, digest in accepted.items()}

@@ -313,7 +313,7 @@ class ScriptedRound:
         weights = weigh_proposals(spec, files, lambda digest, size: files[digest][:size])
         parent = read_parent(spec, parent_digest, read(parent_digest))
         contributions = [
-            Contribution(node, digest, decode_proposal(spec, parent.adapter, files[digest]), weights[digest])
+            Contribution(node, digest, decode_proposal(spec, parent.adapter, files[digest]), *weights[digest])
             for node, digest in digests.items()
         ]
         return bytes(next_parent(spec, parent, contributions).data)

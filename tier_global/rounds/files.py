@@ -16,7 +16,13 @@ from contracts.digests import file_digest, sha256_digest
 from contracts.protocol.messages import MAX_REPORT_BYTES
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.parent import Parent, open_parent
-from contracts.task.proposal import get_proposal_format, iter_proposal_chunks, open_proposal, weigh_proposals
+from contracts.task.proposal import (
+    Weighting,
+    get_proposal_format,
+    iter_proposal_chunks,
+    open_proposal,
+    weigh_proposals,
+)
 
 _MISSING_FILE_CODES = ("not_found", "proposal_deleted", "wrong_bytes", "artifact_too_large")
 """Refusals that concern the file itself, as opposed to the caller or the timing."""
@@ -119,7 +125,7 @@ class RoundFiles:
         max_bytes = max(get_proposal_format(spec).file_bytes, MAX_REPORT_BYTES)
         return open_proposal(spec, parent.adapter, self.path(digest, max_bytes))
 
-    def weigh_proposals(self, spec: TaskSpec, digests: Iterable[str]) -> dict[str, int]:
+    def weigh_proposals(self, spec: TaskSpec, digests: Iterable[str]) -> dict[str, Weighting]:
         """Return the weights of a round's accepted proposals by digest, downloading their files if needed."""
 
         def read_start(digest: str, size_bytes: int) -> bytes:

@@ -167,7 +167,7 @@ def _weigh(
     """Return the accepted proposals with their weights, but without tensors."""
     weights = files.weigh_proposals(spec, [each.adapter_digest for each in accepted])
     return [
-        Contribution(each.node, each.adapter_digest, {}, weights[each.adapter_digest]) for each in accepted
+        Contribution(each.node, each.adapter_digest, {}, *weights[each.adapter_digest]) for each in accepted
     ]
 
 
@@ -211,7 +211,7 @@ def score_proposals(
     if usable and spec.has_exact_votes and len(candidates) < MAX_CONTRIBUTIONS:
         # It enters no score. If all of them are accepted, it saves the attestation a job of its own.
         weights = files.weigh_proposals(spec, [each.digest for each in usable.values()])
-        weighted = [replace(each, weight=weights[each.digest]) for each in usable.values()]
+        weighted = [replace(each, **weights[each.digest]._asdict()) for each in usable.values()]
         candidates.append(_build_candidate("all", Recipe.from_contributions(weighted), parent))
     # A noisy vote spends ε.
     losses_nats = evaluate(candidates) if spec.has_scores and (candidates or not spec.has_noisy_votes) else {}

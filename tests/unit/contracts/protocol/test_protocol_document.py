@@ -137,7 +137,7 @@ def test_reference_code_produces_the_same_files(written: dict[str, Any]) -> None
             spec,
             parent,
             [
-                Contribution(address(n), name, values, weights[name])
+                Contribution(address(n), name, values, *weights[name])
                 for n, (name, _, values) in enumerate(accepted)
             ],
         )

@@ -3,9 +3,12 @@
 import numpy as np
 import pytest
 
+from contracts.adapter.manifest import Manifest
 from contracts.aggregation import Contribution
 from contracts.task.draft import Draft
 from contracts.task.label_shares import LABEL_SHARES, aggregate_proposals
+from contracts.task.proposal import weigh_proposals
+from contracts.task.recipe import Recipe
 
 TABLE = {"kind": "tabular-classification", "inputs": ["age"], "target": "died", "labels": ["no", "yes"]}
 DRAFT = Draft.parse(
@@ -31,3 +34,37 @@ def test_the_aggregate_has_the_networks_mean_frequencies(changes, third, pooled)
     found = dict(aggregate_proposals(DRAFT.update(changes).to_spec(), PARENT, contributions))
     assert found[LABEL_SHARES] == pytest.approx([1 - pooled, pooled], abs=1e-5)
     assert found["weight"] == pytest.approx(1)
+
+
+def pool(sizes, shares):
+    """Return the frequencies that a voter's hospitals compute for networks of these stated sizes."""
+    parent = PARENT | {LABEL_SHARES: np.float32(shares[0])}
+    spec = DRAFT.to_spec().model_copy(update={"manifest": Manifest.from_tensors(parent)})
+    stated = {f"0x{at:064x}": size.to_bytes(8, "little") for at, size in enumerate(sizes)}
+    adapters = {
+        name: PARENT | {LABEL_SHARES: np.float32(each)} for name, each in zip(stated, shares, strict=True)
+    }
+    weights = weigh_proposals(spec, stated, lambda digest, _: stated[digest])
+    recipe = Recipe.from_contributions([Contribution(each, each, {}, *weights[each]) for each in stated])
+    sent = Recipe.model_validate_json(recipe.model_dump_json())
+    return spec.manifest.decode(b"".join(sent.iter_chunks(spec, parent, adapters)))[LABEL_SHARES]
+
+
+@pytest.mark.parametrize(
+    ("sizes", "risks", "pooled"),
+    [
+        ([2000, 80_000], [0.14, 0.02], 1880 / 82_000),
+        ([2000, 2000, 80_000], [0.3, 0.3, 0.02], 2800 / 84_000),
+        ([500, 900, 700, 40_000], [0.02, 0.02, 0.02, 0.2], 8042 / 42_100),
+        ([0, 1000, 3000], [0.5, 0.1, 0.2], 1200 / 5000),
+    ],
+)
+def test_every_patient_counts_the_same_in_the_risk(sizes, risks, pooled):
+    assert pool(sizes, [[1 - each, each] for each in risks])[1] == pytest.approx(pooled, rel=1e-4)
+
+
+@pytest.mark.parametrize("claimed", [[1, 0, 0], [0, 0, 1], [0, 0.5, 0.5]])
+def test_a_false_size_changes_no_odds_by_more_than_ten_times(claimed):
+    shares = [[0.7, 0.2, 0.1], [0.7, 0.2, 0.1], claimed]
+    ratios = pool([1000, 1000, 2**64 - 1], shares) / pool([1000, 1000, 4000], shares)
+    assert 1 < ratios.max() / ratios.min() < 10.001
