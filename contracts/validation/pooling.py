@@ -7,6 +7,8 @@ unless most of them contradict the sum:
 * If leaving out one report, which is itself an outlier, gives a result that most support, it is left out.
 * Otherwise, and always with two reports, nothing tells which is false. The result is then disputed.
 
+Of three or more, it is also disputed if one report moves it beyond the others' result by a narrower margin.
+
 Capping the stated sizes, as training does, would change every honest result of unequal networks. It would
 also not limit an error, of which one small report can state any amount.
 """
@@ -27,6 +29,8 @@ from contracts.validation.risks import RiskTable
 from contracts.validation.statistics import CohortStatistics, ValidationStatistics
 
 MAX_FACTOR, MIN_MARGIN = 2.0, 0.05
+MAX_SHIFT_FACTOR = 1.25
+"""The narrower margin. Honest networks differ by more, but seldom move the sum of the others that far."""
 _MIN_REPORTS = 3
 
 Dispute = Literal["left out", "unresolved"]
@@ -100,11 +104,12 @@ class Pool:
             return []
         # A report whose interval is wide enough to support both decides nothing.
         backers = [each for each in self._own.values() if each and self._supports(each, result)]
+        factor = MAX_SHIFT_FACTOR if len(self._senders) >= _MIN_REPORTS else MAX_FACTOR
         return [
             rival
             for rival in self._without.values()
             if rival
-            and not self._supports(rival, _to_point(result))
+            and not self._supports(rival, _to_point(result), factor)
             and not self._is_majority(sum(not self._supports(each, _to_point(rival)) for each in backers))
         ]
 
@@ -150,12 +155,12 @@ class Pool:
     def _is_confirmed(self, result: Estimate | None) -> bool:
         return self._is_majority(sum(self._supports(each, result) for each in self._own.values() if each))
 
-    def _supports(self, own: Estimate, result: Estimate | None) -> bool:
+    def _supports(self, own: Estimate, result: Estimate | None, factor: float = MAX_FACTOR) -> bool:
         if result is None:
             return False
         if math.isinf(limit := get_limit(self.metric)):
-            return own.low / MAX_FACTOR <= result.low and result.high <= own.high * MAX_FACTOR
-        low, high = 1 - _add_margin(1 - own.low / limit), _add_margin(own.high / limit)
+            return own.low / factor <= result.low and result.high <= own.high * factor
+        low, high = 1 - _add_margin(1 - own.low / limit, factor), _add_margin(own.high / limit, factor)
         return low * limit <= result.low and result.high <= high * limit
 
 
@@ -187,5 +192,5 @@ def _to_point(result: Estimate) -> Estimate:
     return Estimate(value=result.value, low=result.value, high=result.value)
 
 
-def _add_margin(share: float) -> float:
-    return max(share + MIN_MARGIN, MAX_FACTOR * share / (1 + (MAX_FACTOR - 1) * share))
+def _add_margin(share: float, factor: float) -> float:
+    return max(share + MIN_MARGIN, factor * share / (1 + (factor - 1) * share))

@@ -129,6 +129,20 @@ def test_a_network_whose_interval_allows_both_results_confirms_neither(claimed):
     assert main.low <= true.value <= main.high
 
 
+@pytest.mark.parametrize(
+    ("metric", "false"),
+    [
+        ("auroc", build_risks((-3, 37 * 10**6, 63 * 10**6), (-1, 63 * 10**6, 37 * 10**6))),
+        ("rmse", build_sums("mse", 1.3 * BILLION, BILLION)),
+        ("rmse", build_sums("mse", 12 * BILLION, BILLION)),
+    ],
+)
+def test_a_huge_report_within_the_margin_leaves_the_others_result_in_the_interval(metric, false):
+    found, true = combine(HONEST[metric] | {"x": false}).overall, combine(HONEST[metric]).overall
+    assert found.dispute == "unresolved"
+    assert found.metrics[metric].low <= true.metrics[metric].value <= found.metrics[metric].high
+
+
 def test_of_two_networks_that_contradict_each_other_the_interval_has_both():
     found = combine({"a": HONEST["auroc"]["a"], "x": PERFECT})
     for result in (found.overall, found.subgroups["sex"]["f"]):
@@ -175,7 +189,11 @@ def test_honest_networks_of_unlike_size_and_case_mix_are_pooled(sizes):
             for at, size in enumerate(sizes)
         }
         pooled = CohortResult.compute(CohortStatistics.total(list(tests.values())))
-        assert combine(tests).overall == pooled
+        found = combine(tests)
+        assert get_main(found.overall)[1].value == get_main(pooled)[1].value
+        # A network that outweighs all others looks the same as one that only claims to.
+        is_moved = abs(found.influence.without_it.value - get_main(pooled)[1].value) > 0.05
+        assert found.overall == pooled or (is_moved and len(sizes) > 2)
 
 
 def test_one_hospital_cannot_set_its_networks_metric_of_a_round():
