@@ -16,7 +16,7 @@ from tests.support.one_hospital import run_request
 from tier_local.common.files import read_spec
 from tier_local.hospital.decisions import approve_task, refuse_task
 from tier_local.hospital.hospital import Hospital
-from tier_local.learning.data.layout import PATIENT_COLUMNS
+from tier_local.learning.data.rows import PATIENT_COLUMNS
 from tier_local.learning.tasks.task import Task
 from tier_local.messages import Deliver, FileReference, JobHeader, Meta, encode_request
 from tier_local.site.handlers import handle_request

@@ -145,7 +145,7 @@ def draft(
     from tier_local.learning.data.layout import parse_assignments
     from tier_local.learning.tasks import drafting
 
-    if out.suffix != ".toml" or out.exists():
+    if out.suffix.lower() != ".toml" or out.exists():
         raise InvalidInputError(f"--out {out}: must be a new file whose name ends in .toml")
     groups = parse_assignments([each if "=" in each else f"{each}=" for each in subgroup or ()], "--subgroup")
     task = drafting.draft(

@@ -27,7 +27,7 @@ from tier_local.learning.data.cells import (
     parse_category,
 )
 from tier_local.learning.data.dictionary import CellReader
-from tier_local.learning.data.records import InvalidRecordError
+from tier_local.learning.data.records import InvalidRecordError, normalize_accents
 from tier_local.learning.kinds.features import Scale
 from tier_local.learning.kinds.model_card import escape_markdown
 
@@ -313,6 +313,8 @@ def _list_patterns(source: TableInput) -> Iterator[tuple[str, float]]:
     for index, category in enumerate(source.categories):
         is_unique = spellings[normalize_label(category)] == 1
         loose = f"(?i)[ .]*{allow_float(category.strip(' .'), source.categories)}[ .]*"
-        yield loose if is_unique else allow_float(category, source.categories), index
+        pattern = loose if is_unique else allow_float(category, source.categories)
+        for form in dict.fromkeys(normalize_accents(pattern, each) for each in ("NFC", "NFD")):
+            yield form, index
     missing = "|".join(allow_float(each, column.missing_values) for each in column.missing_values)
     yield f"{escape(*MISSING_CATEGORIES)}|(?i:{missing})", math.nan

@@ -1,5 +1,5 @@
 """Users' files and sites' records, independent of the kind of task.
 
-`row_files` reads rows, `records` reads a site's `train.jsonl` and `heldout.jsonl`, and `split` selects the
-held-out set.
+`row_files` reads rows with the `readers`, `records` reads a site's `train.jsonl` and `heldout.jsonl`,
+and `split` selects the held-out set.
 """

@@ -9,13 +9,15 @@ from ast import literal_eval
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
+from datetime import date, time
 from decimal import Decimal
 from typing import Any
 
-from tier_local.learning.data.records import InvalidRecordError
+from tier_local.learning.data.records import InvalidRecordError, normalize_accents
 
-NULL_CELLS = ("NULL", "NaN", "nan", "<NA>", "\\N")
-"""CSV cells that mean a missing value. "None" and "N/A" are not listed: they can be real labels."""
+_EXCEL_ERRORS = ("#N/A", "#DIV/0!", "#VALUE!", "#REF!", "#NAME?", "#NUM!", "#NULL!")
+NULL_CELLS = ("NULL", "NA", "NaN", "nan", "NaT", "<NA>", "\\N", *_EXCEL_ERRORS)
+"""Cells that mean a missing value, in any format. "None" and "N/A" are not listed: they can be labels."""
 _MISSING = ("", "na", "n/a", "?", ".")
 # "Na" is sodium.
 MISSING_CATEGORIES = (*_MISSING, "NA", "N/A")
@@ -25,6 +27,9 @@ _RARE_SPELLING = 0.1
 """A label's spelling is merged into the most common one if it is less frequent than this ratio."""
 MAX_MAGNITUDE = 1e18
 """The square of a larger number could overflow float32."""
+_GROUPED = re.compile(
+    r"(?<![0-9.,])[1-9][0-9]{0,2}([ '\u2019\xa0\u2009\u202f])[0-9]{3}(\1[0-9]{3})*(?=([.,][0-9]+)?$)"
+)
 
 
 class RoundedNumber(float):
@@ -37,7 +42,7 @@ def parse_cell(value: Any) -> Any:
         return value
     text = value.strip()
     with suppress(ValueError, RecursionError):
-        return json.loads(text) if text else None
+        return (normalize_accents(json.loads(text)) if "\\u" in text else json.loads(text)) if text else None
     with suppress(ValueError, SyntaxError, RecursionError, MemoryError):
         found = literal_eval(text)
         # Require a round trip: NumPy prints lists without commas, which Python would concatenate.
@@ -59,6 +64,8 @@ def parse_text(field: str, value: Any) -> str:
     if isinstance(value, int | float | Decimal):
         # Integer columns with missing values are stored as floats.
         return str(int(value)) if value == int(value) else str(value)
+    if isinstance(value, date | time):
+        return str(value)
     if isinstance(value, list):
         return "\n".join(parse_text(field, part) for part in value)
     raise InvalidRecordError(field, "neither text nor a number")
@@ -68,7 +75,7 @@ def parse_code(field: str, value: Any) -> str:
     """Return a cell's one value as it is written; empty if it is missing. Raises `InvalidRecordError`."""
     if isinstance(value, list):
         raise InvalidRecordError(field, "a list, but one value is needed")
-    text = parse_text(field, value)
+    text: str = normalize_accents(parse_text(field, value))
     return "" if text in MISSING_CATEGORIES else text
 
 
@@ -87,10 +94,15 @@ def are_whole_numbers(texts: Iterable[str]) -> bool:
     return all(re.fullmatch(r"-?(0|[1-9][0-9]*)(\.0)?", text) for text in texts if text)
 
 
+def simplify_number(text: str) -> str:
+    """Remove spaces and apostrophes between a number's thousands, and replace a typographic minus sign."""
+    return _GROUPED.sub(lambda found: found[0].replace(found[1], ""), text.replace("\u2212", "-"), count=1)
+
+
 def parse_number(field: str, value: Any) -> float:
     """Return a cell as a number, which is NaN if it is missing. Raises `InvalidRecordError`."""
     if isinstance(value, str):
-        value = _NAMED_NUMBERS.get(value.strip().casefold(), value)
+        value = _NAMED_NUMBERS.get(value.strip().casefold(), simplify_number(value.strip()))
     try:
         number = math.nan if value is None else float(value)
     except (TypeError, ValueError, OverflowError):
@@ -117,10 +129,14 @@ def parse_list(field: str, value: Any) -> list[Any]:
 def format_csv(rows: Sequence[dict[str, Any]]) -> str:
     """Return rows of JSON values as CSV that is safe to open in a spreadsheet. `error` comes last."""
     names = sorted(dict.fromkeys(name for row in rows for name in row), key=lambda name: name == "error")
-    table = csv.DictWriter(text := io.StringIO(), names, lineterminator="\n")
-    table.writeheader()
-    table.writerows({name: _format_cell(value) for name, value in row.items()} for row in rows)
-    return text.getvalue()
+    cells = ([_format_cell(row[name]) if name in row else "" for name in names] for row in rows)
+    return "".join(map(_format_line, [list(map(_format_cell, names)), *cells]))
+
+
+def _format_line(cells: Sequence[str]) -> str:
+    # The writer quotes only the characters of its own line end, which by default are both.
+    csv.writer(text := io.StringIO()).writerow(cells)
+    return text.getvalue().removesuffix("\r\n") + "\n"
 
 
 def _format_cell(value: object) -> str:
@@ -138,8 +154,8 @@ def has_value(value: object) -> bool:
 
 
 def normalize_label(text: object) -> str:
-    """Normalize case, and strip spaces and periods, so that "Yes" and "yes." compare equal."""
-    return str(text).casefold().strip(" .")
+    """Normalize case and accents, and strip spaces and periods, so that "Yes" equals "yes."."""
+    return str(normalize_accents(text)).casefold().strip(" .")
 
 
 def match_label(text: object, labels: Sequence[str]) -> object:

@@ -129,15 +129,16 @@ def _read_grey(dataset: Dataset, stored: NDArray[Any], modality: Modality | None
         return Pixels(
             _to_bytes(high - values if is_inverted else values, bits), PixelScale(modality=modality)
         )
-    window = _read_window(_find_group(dataset, "FrameVOILUTSequence"))
+    window = _read_window(display := _find_group(dataset, "FrameVOILUTSequence"))
+    is_sigmoid = str(display.get("VOILUTFunction")).strip().upper() == "SIGMOID"
     unit = rescale.get("RescaleType") or "US"  # Unspecified.
     if unit == "HU" or (unit == "US" and modality == "CT" and "RescaleIntercept" in rescale):
         # A tissue has the same Hounsfield units however the file wants them displayed.
-        return Pixels(values, PixelScale(modality=modality, unit="HU", window=window))
+        return Pixels(values, PixelScale(modality=modality, unit="HU", window=window), is_sigmoid)
     if is_inverted:
         values = low + high - values
         window = window and IntensityWindow(center=low + high - window.center, width=window.width)
-    return Pixels(values, PixelScale(modality=modality, window=window))
+    return Pixels(values, PixelScale(modality=modality, window=window), is_sigmoid)
 
 
 def _find_group(dataset: Dataset, name: str) -> Dataset:

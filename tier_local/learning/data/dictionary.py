@@ -14,9 +14,11 @@ from tier_local.learning.data.cells import (
     parse_cell,
     parse_code,
     parse_number,
+    simplify_number,
 )
 from tier_local.learning.data.mapping import ColumnMapping
 from tier_local.learning.data.records import InvalidRecordError
+from tier_local.learning.data.units import normalize_unit, split_unit
 
 LIMIT_SIGN = re.compile(r"^(?:[<>]=?|[≤≥])\s*(?=[-.,0-9])|(?<=[0-9][0-9])\+$")
 """Matches the sign in `> 89`, `<0.01` and `90+`."""
@@ -137,7 +139,7 @@ class CellReader:
             if plain.strip().casefold() in self._missing_texts:
                 return None, None
             plain, signs = LIMIT_SIGN.subn("", plain.strip(), count=1)
-            plain = self._remove_separators(plain)
+            plain = self._remove_separators(simplify_number(self._remove_unit(plain)))
         try:
             number = parse_number(self.name, plain)
         except InvalidRecordError:
@@ -150,6 +152,12 @@ class CellReader:
         if number not in self.column.constraints or (self.column.type == "integer" and number % 1):
             return number, Finding.OUT_OF_RANGE
         return int(number) if number.is_integer() else number, Finding.LIMIT if signs else None
+
+    def _remove_unit(self, text: str) -> str:
+        """Remove a unit behind a number, if it is the one in which the site's values are expected."""
+        expected = self.own.unit or (None if self._has_own_unit else self.column.unit)
+        typed = split_unit(text) if expected else None
+        return typed[0] if typed and normalize_unit(typed[1]) == normalize_unit(expected or "") else text
 
     def _remove_separators(self, text: str) -> str:
         decimal, group = self._notation.decimal_char, self._notation.group_char

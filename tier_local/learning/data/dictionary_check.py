@@ -26,8 +26,10 @@ from tier_local.learning.data.image_scale import IMAGE_KINDS, ImageReader, expla
 from tier_local.learning.data.layout import Layout
 from tier_local.learning.data.mapping import ColumnMapping
 from tier_local.learning.data.records import InvalidRecordError
-from tier_local.learning.data.row_files import Row, RowFile
+from tier_local.learning.data.row_files import RowFile
+from tier_local.learning.data.rows import Row
 from tier_local.learning.data.tables import PooledTable
+from tier_local.learning.data.units import normalize_unit
 
 _MAX_TYPOS, _MAX_TYPO_SHARE = 2, 0.1
 """Invalid cells contradict the dictionary if they exceed both."""
@@ -97,6 +99,8 @@ class DictionaryCheck:
             name = data.columns[0]
             self._readers[name] = ImageReader(name, parse_scale(options), rules.get(name))
         self._tallies = {name: defaultdict[str, _Tally](_Tally) for name in self._readers}
+        self._units: dict[tuple[str, bool], str] = {}
+        """The unit that the files state for a column, by its name and whether the unit is a concept's id."""
         errors = [
             f"{name!r} is no column of the task, and a role takes only a name"
             for name in rules
@@ -107,7 +111,17 @@ class DictionaryCheck:
             raise InvalidInputError(sanitize_line(f"the mapping: {'; '.join(errors)}"))
 
     def read(self, file: RowFile, layout: Layout) -> Iterator[Row]:
-        """Return a file's records with the task's values. One with an invalid value holds the error."""
+        """Return a file's records with the task's values. One with an invalid value holds the error.
+
+        Raises:
+            InvalidInputError: The file states another unit for a column than an earlier file does.
+        """
+        for name, unit in layout.units.items():
+            other = self._units.setdefault((name, unit.isdecimal()), unit)
+            if normalize_unit(other) != normalize_unit(unit):
+                raise InvalidInputError(
+                    f"{file.path} has another unit for {name!r} than an earlier file; convert it"
+                )
         return layout.read(file, partial(self._convert, file, layout.has_readings))
 
     def _convert(
@@ -193,6 +207,7 @@ class DictionaryCheck:
         if isinstance(reader, ImageReader):
             yield from _judge_images(reader, tally)
         elif reader.column.type != "string":
+            yield from _judge_unit(reader, self._units.get((reader.name, False)))
             yield from _judge_invalid_numbers(reader.column, tally)
             yield from _judge_distribution(reader, tally.valid)
         elif tally.unlisted and reader.name == self._event:
@@ -229,6 +244,17 @@ def _describe_column(data: Data, name: str, own: ColumnMapping | None) -> Column
     if column is None and ((own and own.is_numeric) or (subgroup and subgroup.cuts)):
         return Column(type="number")
     return column or (Column(type="string") if own else None)
+
+
+def _judge_unit(reader: CellReader, stated: str | None) -> Iterator[_Problem]:
+    """Compare the unit in a file's column of units with the mapping's, or else with the task's."""
+    own = reader.own
+    expected = own.unit or (None if own.model_fields_set & {"factor", "offset"} else reader.column.unit)
+    if stated and expected and not own.confirmed and normalize_unit(stated) != normalize_unit(expected):
+        yield _Problem(
+            f"the file states another unit than {quote(expected)}; give a factor in the mapping{_CONFIRM}",
+            True,
+        )
 
 
 def _judge_invalid_numbers(column: Column, tally: _Tally) -> Iterator[_Problem]:

@@ -14,10 +14,10 @@ from pydantic import ValidationError
 from contracts.sanitize import describe_validation_error
 from contracts.task.dictionary import MAX_CATEGORIES, Column
 from tier_local.common.errors import InvalidInputError
-from tier_local.learning.data.cells import merge_spellings, parse_number
+from tier_local.learning.data.cells import merge_spellings, parse_number, simplify_number
 from tier_local.learning.data.dictionary import LIMIT_SIGN, CellReader
 from tier_local.learning.data.disclosure import MIN_PATIENTS, list_shared
-from tier_local.learning.data.identifier_columns import count_number_like, split_words
+from tier_local.learning.data.identifier_columns import are_codes, count_number_like
 from tier_local.learning.data.records import InvalidRecordError
 
 Texts = Sequence[Sequence[str]]
@@ -35,9 +35,6 @@ _EXTREME_WORDS = re.compile(
 """What an instrument reports beyond its range. Such a value is not missing."""
 _HIGH_CODES = (9, 77, 88, 99, 99.9, 777, 888, 997, 998, 999, 999.9, 7777, 8888, 9998, 9999, 99999, 999999)
 _LOW_CODES = (-1, -7, -8, *(-code for code in _HIGH_CODES))
-CODE_NAME = re.compile(
-    r"(^|_)(id|code|cd|type|category|icd[0-9]*|snomed|drg|race|ethnicity|marital_status)(_?[0-9]+)?$|(item|concept)id$"
-)
 _UNIT_NAME = re.compile(
     r"\[([^\]0-9][^\]]*)\]$"
     r"|(?:^|[_ (])((?:[mnpuµ]?(?:g|mol)|meq|i?u)[_/][dm]?l|mmhg|kpa|bpm|kg|cm|years|days|hours)\)?$",
@@ -99,11 +96,14 @@ def propose_dictionary(
             numbers[name] = _read_numbers(name, texts, entries[name])
         elif "categories" in own:
             entries[name] = entry
-        elif categories := _propose_categories(texts, parse_column(name, entry).missing_values):
+        elif categories := _propose_categories(name, texts, parse_column(name, entry).missing_values):
             # No sample shows that a list is complete.
             entries[name] = {"type": chosen, "categories": categories, "allowOther": True} | own
-        elif any(own.values()):
-            raise InvalidInputError(f"most values of {name!r} are too rare to copy; list its categories")
+        elif any(own.values()) or count_number_like(counts) >= _NEARLY_ALL * counts.total() > 0:
+            raise InvalidInputError(
+                f"most values of {name!r} are too rare to copy; group them or list its categories, or for a "
+                'quantity set type = "number"'
+            )
     patients = {name: Counter(x for each in own for x in set(each)) for name, own in numbers.items()}
     common = {
         code for each in patients.values() for code in find_missing_codes(each, MIN_PATIENTS) if code < 0
@@ -188,14 +188,9 @@ def _guess_type(name: str, counts: Counter[str], doubts: Doubts) -> str:
     if not is_numeric:
         return "string"
     is_shared = 2 * sum(count for count in numeric.values() if count >= MIN_PATIENTS) > numeric.total()
-    is_named = CODE_NAME.search(split_words(name)) and not numeric.keys() <= {"0", "1"}
-    if is_shared and (is_named or _are_long_codes(numeric)):
+    if are_codes(name, known) or (is_shared and _are_long_codes(numeric)):
         doubts.add(name, 'the numbers are taken for codes of categories; for a quantity, set type = "number"')
         return "string"
-    if is_named:
-        doubts.add(
-            name, "named like a code, but too varied for categories; group its values, or list categories"
-        )
     return "number"
 
 
@@ -222,7 +217,7 @@ def _doubt_small_codes(name: str, values: set[float], doubts: Doubts) -> None:
         )
 
 
-def _propose_categories(texts: Texts, missing: Sequence[str]) -> list[str]:
+def _propose_categories(name: str, texts: Texts, missing: Sequence[str]) -> list[str]:
     counts = merge_spellings(Counter(text for each in texts for text in each if text not in missing))
     shared = {text for text in list_shared(texts) if len(text) <= _MAX_CHARACTERS}
     categories = sorted(text for text, _ in counts.most_common(MAX_CATEGORIES) if text in shared)
@@ -230,7 +225,11 @@ def _propose_categories(texts: Texts, missing: Sequence[str]) -> list[str]:
     is_mixed = count_number_like(others) > (1 - _NEARLY_ALL) * counts.total() and not all(
         map(_is_numeric, counts)
     )
-    return [] if is_mixed or 2 * others.total() > counts.total() else categories
+    return (
+        []
+        if (is_mixed and not are_codes(name, counts)) or 2 * others.total() > counts.total()
+        else categories
+    )
 
 
 def _propose_notation(name: str, texts: Texts, own: _Entry, doubts: Doubts) -> _Entry:
@@ -244,7 +243,7 @@ def _propose_notation(name: str, texts: Texts, own: _Entry, doubts: Doubts) -> _
             name, "a value with a sign such as < or > is read as the limit; a mapping can give another value"
         )
     if not own.keys() & {"decimalChar", "groupChar"} and any("," in text for text in numeric):
-        separators = _guess_separators([LIMIT_SIGN.sub("", text) for text in numeric])
+        separators = _guess_separators([simplify_number(LIMIT_SIGN.sub("", text)) for text in numeric])
         meaning = "a decimal comma" if "decimalChar" in separators else "a separator of thousands"
         doubts.add(name, f"the comma is read as {meaning}; if wrong, set decimalChar and groupChar")
         entry |= separators

@@ -9,13 +9,14 @@ from statistics import median
 from typing import Any
 
 from tier_local.common.errors import InvalidInputError
-from tier_local.learning.data.cells import parse_category
+from tier_local.learning.data.cells import parse_category, simplify_number
 from tier_local.learning.data.disclosure import MIN_PATIENTS, Tally
 from tier_local.learning.data.identifiers import match_patterns
 from tier_local.learning.data.layout import Header, Layout, get_nested
 from tier_local.learning.data.patient_ids import normalize_patient_id
 from tier_local.learning.data.records import InvalidRecordError
 from tier_local.learning.data.row_files import RowFile
+from tier_local.learning.data.units import split_unit
 
 # These match the result of `split_words`.
 _NUMBER = "(id|identifier|no|nr|num|number|nummer|key|uuid|ref|reference)"
@@ -40,6 +41,15 @@ _NUMBER_LIKE = re.compile(
 )
 _LONG_NUMBER = re.compile(r"[0-9]{9,}|(19|20)[0-9]{2}[01][0-9][0-3][0-9]")
 """Such as an NHS number, or a date without separators."""
+CODE_NAME = re.compile(
+    r"(^|_)(id|code|cd|type|category|icd[0-9]*|snomed|drg|race|ethnicity|marital_status)(_?[0-9]+)?$|(item|concept)id$"
+)
+_LETTER_CODE = re.compile(r"[A-GI-KM-Z][0-9]{2,4}(\.[0-9]{1,3})?|[0-9]{4}[FTU]")
+"""ICD-10, HCPCS and CPT. H and L may flag a laboratory value."""
+_ICD9_CODE = re.compile(r"V[0-9]{2}\.?[0-9]{0,2}|E[089][0-9]{2}\.?[0-9]?")
+_DATE_NAME = re.compile(r"(date|datum|time|timestamp|(^|_)(dt|dttm|dtm|dat|at|on))(_|[0-9]*$)")
+_SERIAL_DAYS, _RECENT_DAYS = (10_000, 80_000), (32_874, 51_136)
+"""Dates as days since 1900 (Excel), 1960 (SAS, Stata) or 1970 (R); and Excel's years 1990 to 2039."""
 _MAX_AGE, _MIN_RANDOM_ID = 120, 10_000
 _MAX_CHARACTERS, _MATCHED_VALUES = 80, 200
 _NEARLY_ALL = 0.9
@@ -71,12 +81,19 @@ def find_identifying_columns(cells: Mapping[str, Sequence[Any]], constant: set[s
             continue
         counts = Counter(filter(None, texts))
         is_text = count_number_like(counts) <= (1 - _NEARLY_ALL) * counts.total()
-        if is_text and 2 * sum(n for n in counts.values() if n < MIN_PATIENTS) > counts.total():
+        is_rare = 2 * sum(n for n in counts.values() if n < MIN_PATIENTS) > counts.total()
+        if _are_serial_dates(name, counts):
+            found[name] = "the values seem to be full dates, as a spreadsheet's serial numbers"
+        elif is_rare and 2 * sum(n for text, n in counts.items() if split_unit(text)) > counts.total():
+            found[name] = "numbers with their unit; convert them to one unit, and remove it from the cells"
+        elif is_text and is_rare:
             found[name] = f"most values belong to fewer than {MIN_PATIENTS} patients"
         elif is_text and any(_is_one_to_one(texts, columns[other]) for other in formats):
             found[name] = "one-to-one with an identifier"
         elif _is_numbering(counts, is_constant=name in constant):
             found[name] = "nearly every patient has another whole number"
+        elif is_rare and are_codes(name, counts):
+            found[name] = f"codes, of which most belong to fewer than {MIN_PATIENTS} patients; group them"
         elif counts.total() < MIN_PATIENTS or 0 < counts.total() - max(counts.values()) < MIN_PATIENTS:
             # Its mean would describe these few, and its header may name them, as in a one-hot encoding.
             found[name] = f"singles out fewer than {MIN_PATIENTS} patients"
@@ -85,7 +102,21 @@ def find_identifying_columns(cells: Mapping[str, Sequence[Any]], constant: set[s
 
 def count_number_like(counts: Mapping[str, int]) -> int:
     """Count the texts that are numbers, also with a decimal comma or as a limit such as `<5`."""
-    return sum(count for text, count in counts.items() if _NUMBER_LIKE.fullmatch(text))
+    return sum(count for text, count in counts.items() if _NUMBER_LIKE.fullmatch(simplify_number(text)))
+
+
+def are_codes(column: str, counts: Mapping[str, int]) -> bool:
+    """Return whether a column's numbers are codes, as its name or values such as `V45.8` or `038.9` show."""
+    if CODE_NAME.search(split_words(column)) and counts.keys() - {"0", "1"}:
+        return True
+    whole = {text.partition(".")[0] for text in counts if re.fullmatch(r"[0-9]+(\.[0-9]+)?", text)}
+    # A quantity may be padded too, but only to one width.
+    has_zeros = any(re.match("0[0-9]{2}", each) for each in whole) and len(set(map(len, counts))) > 1
+    return (
+        has_zeros
+        or sum(bool(_LETTER_CODE.fullmatch(text)) for text in counts) > 1
+        or any(map(_ICD9_CODE.fullmatch, counts))
+    )
 
 
 def require_known_patients(layouts: Mapping[RowFile, Layout], *, one_row_per_person: bool) -> None:
@@ -165,7 +196,7 @@ def split_words(name: str) -> str:
 def _parse_short_texts(cells: Sequence[Any]) -> list[str] | None:
     """Return the cells as text; None if all are empty, or they hold lists, documents or images."""
     try:
-        texts = [parse_category("", cell) for cell in cells]
+        texts = [simplify_number(parse_category("", cell)) for cell in cells]
     except InvalidRecordError:
         return None
     present = list(filter(None, texts))
@@ -179,6 +210,16 @@ def _explain_format(texts: Sequence[str]) -> str | None:
     kinds["long number"] = sum(bool(_LONG_NUMBER.fullmatch(normalize_patient_id(text))) for text in first)
     ((kind, count),) = kinds.most_common(1)
     return f"the values are identifiers ({kind})" if 2 * count > len(first) else None
+
+
+def _are_serial_dates(column: str, counts: Counter[str]) -> bool:
+    days = [
+        int(found[1])
+        for text in counts.elements()
+        if (found := re.fullmatch(r"([0-9]{5})([.,][0-9]+)?", text))
+    ]
+    low, high = _SERIAL_DAYS if _DATE_NAME.search(split_words(column)) else _RECENT_DAYS
+    return len(set(days)) > MIN_PATIENTS and sum(low <= day <= high for day in days) >= 0.98 * counts.total()
 
 
 def _is_one_to_one(texts: Sequence[str], others: Sequence[str]) -> bool:

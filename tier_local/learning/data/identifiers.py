@@ -22,8 +22,8 @@ _PATTERNS = {
     "email address": r"\w@[\w-]{1,63}(\.[\w-]{1,63}){0,4}\.[A-Za-z]{2}",
     "phone number": r"(?<![\w.])(\+\d([ ()/-]{0,2}\d){7,14}"
     r"|\(?\d{3}\)?[ .-]\d{3}[.-]\d{4}|0\d{2,4}[ /-]\d{6,8})\b",
-    "full date": r"\b(\d\d?[./-]\d\d?[./-](19|20)\d\d|\d\d?[./]\d\d?[./]\d\d|(19|20)\d\d-\d\d-\d\d"
-    rf"|\d\d?\.? {_MONTH} (19|20)\d\d|{_MONTH} \d\d?, (19|20)\d\d)(?!\d)",
+    "full date": r"\b(\d\d?[./-]\d\d?[./-](19|20)\d\d|\d\d?[./]\d\d?[./]\d\d|(19|20)\d\d[-/.]\d\d[-/.]\d\d"
+    rf"|\d\d?\.?[ -]?(?i:{_MONTH})[ -]?(19|20)\d\d|{_MONTH} \d\d?, (19|20)\d\d)(?!\d)",
     "social security number": r"\b\d{3}-\d\d-\d{4}\b",
     "record or insurance number": r"(?i)\b(mrn|nhs|(patient|record|case|insurance|fall|versicherten)[ -]?"
     r"(id|no|nr|number|nummer))\b( number)?[ .:#-]{0,4}[a-z-]{0,4}\d{3}",

@@ -62,7 +62,7 @@ def apply_scale(column: str, pixels: Pixels, task: PixelScale) -> NDArray[np.uin
         raise InvalidRecordError(column, f"its pixels {explain_finding(finding, task)}")
     window = pixels.scale.window if task.window == "header" else task.window
     return (
-        apply_window(pixels.values, window)
+        apply_window(pixels.values, window, is_sigmoid=pixels.is_sigmoid and task.window == "header")
         if pixels.needs_window and isinstance(window, IntensityWindow)
         else pixels.values
     )
@@ -80,7 +80,8 @@ def describe_scale(scale: PixelScale) -> str:
     else:
         return f"{text}Images must have 8 bits per channel."
     code = _READ_DICOM.format(window=window)
-    return f"{text}. `collegium predict` does that itself. For a `MONOCHROME2` DICOM file:\n\n{code}"
+    files = "a `MONOCHROME2` DICOM file" + (" whose `VOILUTFunction` is linear" * (scale.window == "header"))
+    return f"{text}. `collegium predict` does that itself. For {files}:\n\n{code}"
 
 
 def store_image(file: str, task: ImageSettings) -> str:

@@ -14,7 +14,8 @@ from typing import Any
 from tier_local.learning.data.image_files import MAGIC_BYTES, ImageFile, is_dicom
 from tier_local.learning.data.layout import get_nested
 from tier_local.learning.data.records import InvalidRecordError
-from tier_local.learning.data.row_files import BinaryText, Row, RowFile
+from tier_local.learning.data.row_files import RowFile
+from tier_local.learning.data.rows import BinaryText, Row
 
 DICOM_PATIENT = "DICOM.PatientID"
 """The column that an `ImageTable` adds."""

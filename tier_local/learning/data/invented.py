@@ -7,14 +7,13 @@ from typing import Any
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.dictionary import CellReader
 from tier_local.learning.data.dictionary_draft import (
-    CODE_NAME,
     MISSING_WORDS,
     Doubts,
     Texts,
     parse_column,
     propose_dictionary,
 )
-from tier_local.learning.data.identifier_columns import count_number_like, split_words
+from tier_local.learning.data.identifier_columns import are_codes, count_number_like
 
 _Entry = dict[str, Any]
 
@@ -47,7 +46,7 @@ def _assume_quantity(name: str, texts: Texts, own: _Entry) -> _Entry:
     is_numeric = count_number_like(dict.fromkeys(distinct, 1)) == len(distinct) - len(words) > 0
     if "categories" in own or own.get("type") == "string" or not is_numeric:
         return own
-    guess = {} if CODE_NAME.search(split_words(name)) else {"type": "number"}
+    guess = {} if are_codes(name, dict.fromkeys(distinct, 1)) else {"type": "number"}
     return guess | {"missingValues": words} | own
 
 

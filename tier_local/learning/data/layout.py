@@ -1,6 +1,5 @@
 """The columns of a data file and their roles. Each kind of task decides which roles it needs."""
 
-import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
@@ -9,7 +8,8 @@ from typing import Any
 from contracts.sanitize import sanitize_excerpt
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.cells import has_value, parse_cell
-from tier_local.learning.data.row_files import Row, RowFile
+from tier_local.learning.data.row_files import RowFile
+from tier_local.learning.data.rows import PATIENT_COLUMNS, Row, simplify_name
 
 Columns = Mapping[str, tuple[str, ...]]
 """A file's column names by role, such as `prompt` or `patient`."""
@@ -21,7 +21,6 @@ SITE_COLUMNS = [
     for name in ("hospital", "site", "center", "centre", "clinic", "institution", "facility")
     for suffix in ("", "_id", "_name")
 ]
-PATIENT_COLUMNS = ("patient_id", "person_id", "subject_id", "mrn", "subject.reference", "patient.reference")
 _SAMPLE_ROWS = 1000
 _SHOWN_UNUSED = 12
 
@@ -37,6 +36,11 @@ class Layout:
     def has_readings(self) -> bool:
         """Whether each row is one reading of a series."""
         return False
+
+    @property
+    def units(self) -> Mapping[str, str]:
+        """The unit that the file states for a role's numbers, as a text or a concept's id."""
+        return {}
 
     def open(self, file: RowFile) -> RowFile:
         """Return the file with any columns that the layout adds to it."""
@@ -64,7 +68,7 @@ class Header:
         self.rows = [fields for fields in first if isinstance(fields, Mapping)]
         if not self.rows:
             hint = next(map(str, first), "it contains only a header")
-            if "JSON" in file.format:
+            if "JSON" in file.format and not hint.endswith(("too deeply", "repeats a key")):
                 hint = "expected one object per line, or an array of objects"
             raise InvalidInputError(f"{file.path} has no record that can be read as {file.format}; {hint}")
         self.names = list(dict.fromkeys(name for row in self.rows for name in row if name))
@@ -114,8 +118,3 @@ def get_nested(fields: Mapping[str, Any], name: str) -> Any:
         is_valid = index.isdecimal() and int(index) < len(within)
         within = {index: within[int(index)]} if is_valid else None
     return get_nested(within, inner) if isinstance(within, Mapping) else None
-
-
-def simplify_name(name: str) -> str:
-    """Return the form in which column names are compared: without case, spaces and underscores."""
-    return re.sub(r"[\s_]", "", name).casefold()

@@ -21,6 +21,7 @@ from tier_local.learning.data.records import InvalidRecordError
 MAX_PIXELS = 8192 * 8192
 _FORMATS = ("PNG", "JPEG", "TIFF", "BMP", "WEBP")
 _PNG_KEY, _TIFF_TAG = "collegium", 65000
+_SIGMOID_TAG = 65001
 
 
 @dataclass(frozen=True)
@@ -30,10 +31,12 @@ class Pixels:
     Attributes:
         values: float32 `(H, W)` if they need a window, and otherwise uint8 `(H, W)` or `(H, W, 3)`.
         scale: Their meaning. With uint8 values, its window has been applied.
+        is_sigmoid: Whether the file's own window is DICOM's function `SIGMOID`.
     """
 
     values: NDArray[Any]
     scale: PixelScale = field(default_factory=PixelScale)
+    is_sigmoid: bool = False
 
     @classmethod
     def decode(cls, column: str, cell: Any) -> Self:
@@ -68,7 +71,11 @@ class Pixels:
         # Other programs may use the same private tag.
         with suppress(ValidationError):
             scale = PixelScale.model_validate_json(note)
-        return cls(_to_array(ImageOps.exif_transpose(file)), scale)
+        return cls(
+            _to_array(ImageOps.exif_transpose(file)),
+            scale,
+            getattr(file, "tag_v2", {}).get(_SIGMOID_TAG) == "SIGMOID",
+        )
 
     @property
     def needs_window(self) -> bool:
@@ -80,16 +87,24 @@ class Pixels:
         image, file = Image.fromarray(self.values), io.BytesIO()
         note = self.scale.model_dump_json(exclude_none=True)
         if self.needs_window:
-            image.save(file, "TIFF", tiffinfo={_TIFF_TAG: note})
+            image.save(
+                file,
+                "TIFF",
+                tiffinfo={_TIFF_TAG: note} | ({_SIGMOID_TAG: "SIGMOID"} if self.is_sigmoid else {}),
+            )
         else:
             (info := PngInfo()).add_text(_PNG_KEY, note)
             image.save(file, "PNG", pnginfo=None if self.scale == PixelScale() else info)
         return base64.b64encode(file.getvalue()).decode()
 
 
-def apply_window(values: NDArray[Any], window: IntensityWindow) -> NDArray[np.uint8]:
-    """Return grey levels from 0 to 255, by DICOM's function `LINEAR_EXACT`."""
-    grey: NDArray[np.uint8] = (255 * ((values - window.low) / window.width).clip(0, 1)).round().astype("u1")
+def apply_window(
+    values: NDArray[Any], window: IntensityWindow, *, is_sigmoid: bool = False
+) -> NDArray[np.uint8]:
+    """Return grey levels from 0 to 255, by DICOM's function `LINEAR_EXACT` or `SIGMOID`."""
+    linear = (values - window.low) / window.width
+    shares = (1 + np.tanh(2 * linear - 1)) / 2 if is_sigmoid else linear.clip(0, 1)
+    grey: NDArray[np.uint8] = (255 * shares).round().astype("u1")
     return grey
 
 

@@ -3,13 +3,13 @@
 import math
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
-from datetime import UTC, datetime
 from statistics import fmean
 
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.cells import parse_number
 from tier_local.learning.data.records import InvalidRecordError
-from tier_local.learning.data.row_files import Row
+from tier_local.learning.data.rows import Row
+from tier_local.learning.data.times import Minutes, choose_order, parse_time
 
 CONCEPT = "measured concept"
 """The optional field that says what a row measures."""
@@ -30,29 +30,32 @@ def collect_series(
     gap starts a new series.
 
     Args:
-        rows: In any order, each with `patient`, `time` (ISO 8601) and the columns.
+        rows: In any order, each with `patient`, `time` and the columns.
         columns: The names of the measured values.
         step_minutes: The interval of the series.
         constants: Columns that describe the patient. A series keeps those of its first reading.
 
     Raises:
-        InvalidInputError: The rows measure different things.
+        InvalidInputError: The rows measure different things, or their times are ambiguous.
     """
     concepts, described = set(), {}
+    times, parsed = list[Minutes](), list[tuple[str, int, list[float | None]]]()
     by_patient: defaultdict[str, list[_Reading]] = defaultdict(list)
     for row in rows:
         try:
             fields = row.require_fields()
             concepts.add(str(fields.get(CONCEPT)))
             values = [_parse_value(column, fields[column]) for column in columns]
-            reading = _parse_minutes(fields["time"]), row.number, values
-            by_patient[fields["patient"]].append(reading)
+            times.append(parse_time(fields["time"]))
+            parsed.append((fields["patient"], row.number, values))
             if constants:
                 described[row.number] = {name: fields[name] for name in constants}
         except InvalidRecordError as error:
             yield Row(row.number, error)
     if len(concepts) > 1:
         raise InvalidInputError("the table holds several kinds of measurement; select the rows of one")
+    for minutes, (patient, number, values) in zip(choose_order(times), parsed, strict=True):
+        by_patient[patient].append((minutes, number, values))
     for patient, readings in by_patient.items():
         for steps in _cut(sorted(readings), step_minutes, _MAX_SERIES_VALUES // len(columns)):
             series = {
@@ -83,11 +86,3 @@ def _parse_value(column: str, cell: object) -> float | None:
     number = parse_number(column, cell)
     # Only `DictionaryCheck` gives a float that is NaN.
     return None if math.isnan(number) and not isinstance(cell, float) else number
-
-
-def _parse_minutes(value: object) -> float:
-    try:
-        time = datetime.fromisoformat(str(value))
-    except ValueError:
-        raise InvalidRecordError("time", "not a time such as 2026-01-31 14:05") from None
-    return time.replace(tzinfo=time.tzinfo or UTC).timestamp() / 60

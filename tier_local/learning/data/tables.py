@@ -10,8 +10,10 @@ from typing import Any
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.cells import parse_category
 from tier_local.learning.data.layout import Header, get_nested
+from tier_local.learning.data.readers.json_rows import parse_object
 from tier_local.learning.data.records import InvalidRecordError
-from tier_local.learning.data.row_files import Row, RowFile, Struct, parse_object
+from tier_local.learning.data.row_files import RowFile
+from tier_local.learning.data.rows import Row, Struct, normalize_rows
 
 DataSource = str | os.PathLike[str] | Iterable[Any]
 """A path, several paths, a DataFrame, a Dataset, or rows as dicts."""
@@ -69,7 +71,7 @@ class PooledTable(RowFile):
                 self.sites[row.number] = site
                 if not self.is_kept:
                     fields.pop(self.column, None)
-                yield Row(row.number, fields)
+                yield Row(row.number, fields, row.na_columns)
             except InvalidRecordError as error:
                 yield Row(row.number, error)
 
@@ -86,7 +88,7 @@ def open_tables(data: DataSource) -> list[RowFile]:
     object_type: type[dict[str, Any]] = Struct if hasattr(data, "features") or hasattr(data, "iloc") else dict
     cells = (_to_cell(item, features, object_type) for item in items)
     rows = [Row(number, parse_object(each)) for number, each in enumerate(cells, 1)]
-    return [MemoryTable(Path(f"the {type(data).__name__}"), "in memory", content=rows)]
+    return [MemoryTable(Path(f"the {type(data).__name__}"), "in memory", content=list(normalize_rows(rows)))]
 
 
 def _list_items(data: Any) -> list[Any]:

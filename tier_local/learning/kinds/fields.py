@@ -4,7 +4,7 @@ Only the task's columns are kept, so a site stores nothing that the task does no
 """
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from decimal import Decimal
 from typing import Any, Self
 
@@ -16,10 +16,13 @@ from tier_local.learning.data.image_files import ImageFile
 from tier_local.learning.data.image_scale import IMAGE_KINDS
 from tier_local.learning.data.image_table import DICOM_PATIENT, ImageTable, encode_file
 from tier_local.learning.data.layout import Converter, Header, Layout, describe_columns, get_nested
+from tier_local.learning.data.notes import refuse_divided_notes
 from tier_local.learning.data.patient_ids import parse_patient
 from tier_local.learning.data.records import InvalidRecordError
-from tier_local.learning.data.row_files import BinaryText, Row, RowFile
+from tier_local.learning.data.row_files import RowFile
+from tier_local.learning.data.rows import BinaryText, Row
 from tier_local.learning.data.series import CONCEPT, collect_series
+from tier_local.learning.data.units import find_units
 
 TARGET_ROLES = ("target", "label")
 _CONCEPT_COLUMNS = ("measurement_concept_id", "observation_concept_id", "itemid", "code.coding.0.code")
@@ -32,6 +35,7 @@ class FieldLayout(Layout):
 
     data: ModuleData
     absent: tuple[str, ...] = ()
+    stated_units: Mapping[str, str] = field(default_factory=dict)
 
     @classmethod
     def detect(
@@ -42,7 +46,7 @@ class FieldLayout(Layout):
         An empty name stands for a column that the file lacks, whose values are all missing.
 
         Raises:
-            InvalidInputError: A column is missing, or the task reads the patient's identifier.
+            InvalidInputError: A column is missing or mixes units, or the task reads the patient's identifier.
         """
         aliases = dict.fromkeys(TARGET_ROLES, data.target) | ({"event": data.event} if data.event else {})
         aliases = {role: column for role, column in aliases.items() if role not in data.columns}
@@ -87,8 +91,14 @@ class FieldLayout(Layout):
             found[CONCEPT] = concept
         used = {*found.values(), *(name.partition(".")[0] for name in found.values())}
         columns = {role: (name,) for role, name in found.items()}
-        return cls(
+        layout = cls(
             columns, tuple(name for name in header.names if name not in used), data=data, absent=absent
+        )
+        if with_target:
+            refuse_divided_notes(file, layout)
+        measured = {role: found[role] for role in wanted if role in data.columns}
+        return replace(
+            layout, stated_units=find_units(file, header, measured, are_readings=layout.has_readings)
         )
 
     def __str__(self) -> str:
@@ -100,6 +110,11 @@ class FieldLayout(Layout):
     def has_readings(self) -> bool:
         """Whether each row is one reading of a series."""
         return "time" in self.columns.keys() - {*self.data.columns, *self.data.subgroup_columns}
+
+    @property
+    def units(self) -> Mapping[str, str]:
+        """The unit that the file states for a column's numbers."""
+        return self.stated_units
 
     def open(self, file: RowFile) -> RowFile:
         """Return the file with the images that it names, and with their patients."""

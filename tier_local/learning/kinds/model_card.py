@@ -21,8 +21,8 @@ other patients, languages or periods. A base model's licence also applies to thi
 
 
 def escape_markdown(text: str) -> str:
-    """Keep a name that the task's author chose from adding lines, links, HTML or code to a model card."""
-    return re.sub(r"[\\`\[\]<>|]", r"\\\g<0>", sanitize_line(text))
+    """Keep a name that the task's author chose from adding lines, links, HTML, code or emphasis to a card."""
+    return re.sub(r"[\\`\[\]<>|*&~$]|(?<![^\W_])_|_(?![^\W_])", r"\\\g<0>", sanitize_line(text))
 
 
 def format_transformers_usage(

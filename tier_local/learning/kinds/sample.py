@@ -61,6 +61,7 @@ from tier_local.learning.data.row_files import RowFile
 from tier_local.learning.data.tables import PooledTable
 from tier_local.learning.data.trainer_columns import infer_column_types
 from tier_local.learning.data.unfit_inputs import Objection, find_unfit_inputs, is_site_name
+from tier_local.learning.data.units import is_unit
 from tier_local.learning.kinds.base import DraftRequest
 from tier_local.learning.kinds.features import round_shares
 from tier_local.learning.kinds.fields import TARGET_ROLES, FieldLayout
@@ -133,6 +134,9 @@ class Sample:
 
         self._leave_out(explain_names(header, self.section["inputs"], self._chosen), request.warn)
         layouts = self._detect_layouts(request)
+        self._units = {
+            name: unit for each in layouts.values() for name, unit in each.units.items() if is_unit(unit)
+        }
         if has_readings := all(each.has_readings for each in layouts.values()):
             # Before readings are averaged, which would blend a missing code with real values.
             names = [name for name in self._list_described(request, inputs) if name not in self._withheld]
@@ -313,6 +317,9 @@ class Sample:
                 given[name] = {"missingValues": [], "constraints": {}} | given.get(name, {})
         propose = propose_invented_dictionary if request.is_invented else propose_dictionary
         entries = propose(cells, given, self._doubts, targets=[target])
+        for name in self._units.keys() & entries.keys():
+            if entries[name]["type"] != "string" and "unit" not in given.get(name, {}):
+                entries[name]["unit"] = self._units[name]
         entries |= {name: {"type": "string"} | given[name] for name in given if name in skipped}
         if entries:
             self.section["dictionary"] = entries

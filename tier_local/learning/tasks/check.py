@@ -25,8 +25,9 @@ from tier_local.common.errors import DataLeftOutError, InvalidInputError, explai
 from tier_local.common.files import make_output_folder
 from tier_local.learning.data.dictionary_check import DictionaryCheck, refuse_contradictions
 from tier_local.learning.data.identifiers import Detector, count_identifiers, match_patterns
-from tier_local.learning.data.layout import PATIENT_COLUMNS, Header, Layout
+from tier_local.learning.data.layout import Header, Layout
 from tier_local.learning.data.mapping import NO_MAPPING, SiteMapping
+from tier_local.learning.data.notes import review_notes
 from tier_local.learning.data.patient_ids import parse_patient
 from tier_local.learning.data.records import (
     HELDOUT_FILE,
@@ -41,6 +42,7 @@ from tier_local.learning.data.records import (
 )
 from tier_local.learning.data.rejected import RejectedCounts
 from tier_local.learning.data.row_files import RowFile
+from tier_local.learning.data.rows import PATIENT_COLUMNS
 from tier_local.learning.data.split import (
     Split,
     normalize_text,
@@ -267,6 +269,8 @@ def check_data(
     contradictions, result.warnings = check.review()
     on_contradictions(contradictions)
     result.warnings += review_tokens(inspections)
+    for file, layout in result.layouts.items() if limit else ():
+        result.warnings += review_notes(file, layout, learns_words=kind.data.tags.generates_text)
     if not result.lines:
         raise InvalidInputError(f"no record is usable\n{result}")
     result.excluded = _count_by_site(result, unusable)

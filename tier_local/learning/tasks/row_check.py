@@ -14,7 +14,8 @@ from tier_local.common.parallel import map_in_forks
 from tier_local.learning.data.dictionary_check import DictionaryCheck
 from tier_local.learning.data.layout import Layout
 from tier_local.learning.data.records import InvalidRecordError, Record, RecordReader
-from tier_local.learning.data.row_files import Row, RowFile
+from tier_local.learning.data.row_files import RowFile
+from tier_local.learning.data.rows import Row
 from tier_local.learning.kinds.base import AnyKind, Inspection
 
 _MAX_SAMPLED_UNITS = 2000

@@ -20,6 +20,7 @@ from contracts.api.council import GovernanceActionResponse
 from contracts.digests import file_digest, sha256_digest
 from contracts.errors import ProtocolError
 from contracts.protocol.terms import Terms
+from contracts.sanitize import quote
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.base_model import BaseModelSpec
 from contracts.task.compatibility import Feature
@@ -27,6 +28,7 @@ from contracts.task.data import is_builtin_kind
 from contracts.task.defaults import DraftSettings, get_setting, merge_settings
 from contracts.task.draft import COMPUTED_KEYS, Draft
 from contracts.task.probes import PROBES_FILE
+from contracts.task.tags import BUILTIN_TAGS
 from tier_local.common.errors import InvalidInputError, as_invalid_input
 from tier_local.common.files import DEFAULT_CACHE, make_output_folder, mmap_chunks, read_user_text
 from tier_local.learning.data.mapping import SiteMapping, TomlSource
@@ -73,6 +75,11 @@ class Task:
         self._kind: AnyKind | None = None
         with as_invalid_input(ProtocolError):
             self._draft = Draft.parse(settings)
+            kind = get_setting(settings, "data.kind")
+            if isinstance(kind, str) and kind not in BUILTIN_TAGS and not settings.get("plugin"):
+                raise InvalidInputError(
+                    f"data/kind: {quote(kind)} needs a plugin, or must be one of {', '.join(BUILTIN_TAGS)}"
+                )
             # Calibrating the noise takes seconds, so only `spec` does it.
             self._spec_without_noise = self._draft.to_spec()
         if len(self._published_files) > 1:
@@ -85,7 +92,7 @@ class Task:
     def load(cls, path: str | Path, model_cache: str | Path = DEFAULT_CACHE) -> Self:
         """Read a draft in TOML or JSON, or a built `task.json`."""
         path = Path(path)
-        text, is_toml = read_user_text(path, "the task", MAX_SPEC_BYTES), path.suffix == ".toml"
+        text, is_toml = read_user_text(path, "the task", MAX_SPEC_BYTES), path.suffix.lower() == ".toml"
         try:
             task = cls(tomllib.loads(text) if is_toml else json.loads(text), model_cache)
         except (ValueError, RecursionError) as error:
@@ -104,7 +111,7 @@ class Task:
 
     def save(self, path: str | Path) -> None:
         """Write the draft as commented TOML, replacing any file at `path`."""
-        if (path := Path(path)).suffix != ".toml":
+        if (path := Path(path)).suffix.lower() != ".toml":
             raise InvalidInputError(f"{path}: the name of a draft must end in .toml")
         draft = self._draft
         for key, (name, digest) in self._published_files.items():

@@ -6,8 +6,8 @@ import pytest
 
 from tests.support.databases import Databases, all_rows
 from tier_local.common.errors import InvalidInputError
+from tier_local.learning.data.readers.sql import URL_VARIABLE
 from tier_local.learning.data.row_files import RowFile
-from tier_local.learning.data.sql import URL_VARIABLE
 
 
 @pytest.mark.both_databases

@@ -17,8 +17,9 @@ from typing import Any
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.cells import has_value, parse_cell
 from tier_local.learning.data.image_files import IMAGE_SUFFIXES
-from tier_local.learning.data.layout import PATIENT_COLUMNS, Columns, Header, get_nested, simplify_name
+from tier_local.learning.data.layout import Columns, Header, get_nested
 from tier_local.learning.data.row_files import RowFile
+from tier_local.learning.data.rows import PATIENT_COLUMNS, simplify_name
 
 REQUEST_COLUMNS = ("prompt", "instruction", "question", "query")
 """The names of prompts that ask the model for something."""

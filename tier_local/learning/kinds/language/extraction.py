@@ -24,7 +24,7 @@ from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.cells import parse_cell, parse_text
 from tier_local.learning.data.disclosure import MIN_PATIENTS, Tally
 from tier_local.learning.data.records import InvalidRecordError, load_json
-from tier_local.learning.data.row_files import Struct
+from tier_local.learning.data.rows import Struct
 from tier_local.learning.kinds.facts import FactSlots, average_score, find_best_constant, score_facts
 from tier_local.learning.kinds.fields import convert_to_json
 from tier_local.learning.kinds.language.chat_templates import join_reasoning, split_reasoning

@@ -24,17 +24,12 @@ from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.cells import has_value, match_label, parse_cell, parse_text
 from tier_local.learning.data.image_scale import store_image
 from tier_local.learning.data.image_table import DICOM_PATIENT, ImageTable
-from tier_local.learning.data.layout import (
-    Converter,
-    Header,
-    Layout,
-    describe_columns,
-    get_nested,
-    simplify_name,
-)
+from tier_local.learning.data.layout import Converter, Header, Layout, describe_columns, get_nested
+from tier_local.learning.data.notes import refuse_divided_notes
 from tier_local.learning.data.patient_ids import parse_patient
 from tier_local.learning.data.records import InvalidRecordError
-from tier_local.learning.data.row_files import Row, RowFile
+from tier_local.learning.data.row_files import RowFile
+from tier_local.learning.data.rows import Row, simplify_name
 from tier_local.learning.kinds.fields import convert_to_json
 from tier_local.learning.kinds.language.chat_templates import join_reasoning, split_reasoning
 from tier_local.learning.kinds.language.columns import (
@@ -46,6 +41,7 @@ from tier_local.learning.kinds.language.columns import (
     resolve_roles,
 )
 from tier_local.learning.kinds.language.extraction import ANY_JSON, Extraction, format_json, parse_structure
+from tier_local.learning.kinds.language.label_sets import SEPARATE_ROWS, LabelSets
 from tier_local.learning.kinds.language.multiple_choice import (
     OptionParser,
     format_question,
@@ -164,6 +160,7 @@ class ConversationLayout(Layout):
     """How completions refer to options in multiple-choice data."""
     has_wrapped_completions: bool = False
     """Whether the column is BigBio's `answer`, in which every cell is a list of one text."""
+    label_sets: LabelSets = SEPARATE_ROWS
 
     @classmethod
     def detect(cls, file: RowFile, named: Mapping[str, str], multi_label: bool | None = None) -> Self:
@@ -188,6 +185,9 @@ class ConversationLayout(Layout):
             and any(images.complete(row).get(DICOM_PATIENT) for row in Header(file).rows)
         ):
             layout = cls({**columns, "patient": (DICOM_PATIENT,)}, unused)
+        refuse_divided_notes(file, layout)
+        if "labels" in columns:
+            layout = replace(layout, label_sets=LabelSets.detect(layout.open(file), layout.columns))
         layout = replace(layout, unused=(*unused, *layout._find_unused_message_fields(file)))
         rows = (row.fields for row in file.rows() if isinstance(row.fields, Mapping))
         completions = filter(has_value, (layout._value(fields, "completion") for fields in rows))
@@ -216,8 +216,11 @@ class ConversationLayout(Layout):
         return ImageTable(file.path, file.format, source=file, column=self.columns["image"][0])
 
     def read(self, file: RowFile, convert: Converter | None = None) -> Iterator[Row]:
-        """Return the rows, with their images."""
-        return self.open(file).rows()
+        """Return the rows, with their images and their whole sets of labels."""
+        rows = self.open(file).rows()
+        return (
+            self.label_sets.merge_rows(rows, self.columns["labels"][0]) if "labels" in self.columns else rows
+        )
 
     def parse_row(
         self, fields: Mapping[str, Any], *, with_target: bool = True, extraction: Extraction | None = None
@@ -295,17 +298,7 @@ class ConversationLayout(Layout):
     def _completion_turns(self, fields: Mapping[str, Any], extraction: Extraction | None) -> list[Turn]:
         if "labels" not in self.columns:
             return _turns("completion", self._read_completion(fields, extraction), "assistant", extraction)
-        # A missing value may mean "not coded yet". Only an empty list says that no label applies.
-        if (value := self._value(fields, "labels")) is None:
-            raise InvalidRecordError("labels", "empty; write [] if no label applies")
-        items = parse_cell(value)
-        if not isinstance(items, list):
-            items = re.split("[,;|]", parse_text("labels", value))
-        # Numbers may be a multi-hot vector, or codes that have lost their zeros.
-        if not all(isinstance(item, str) and not re.search(r"[\[\]{};]", item) for item in items):
-            raise InvalidRecordError("labels", "neither a JSON list of strings, nor labels with separators")
-        if not (labels := sorted({item.strip() for item in items} - {""})) and items:
-            raise InvalidRecordError("labels", "empty; write [] if no label applies")
+        labels = self.label_sets.parse(self._value(fields, "labels"))
         return [_turn("assistant", "; ".join(labels) or NO_LABELS)]
 
     def _read_completion(self, fields: Mapping[str, Any], extraction: Extraction | None) -> Any:

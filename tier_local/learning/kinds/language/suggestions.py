@@ -39,7 +39,7 @@ from tier_local.learning.data.disclosure import (
 )
 from tier_local.learning.data.identifier_columns import require_known_patients
 from tier_local.learning.data.image_scale import propose_scale, propose_size
-from tier_local.learning.data.layout import PATIENT_COLUMNS, Header, Layout
+from tier_local.learning.data.layout import Header, Layout
 from tier_local.learning.data.pixels import Pixels
 from tier_local.learning.data.records import (
     MAX_RECORD_BYTES,
@@ -50,6 +50,7 @@ from tier_local.learning.data.records import (
     sample_evenly,
 )
 from tier_local.learning.data.row_files import RowFile
+from tier_local.learning.data.rows import PATIENT_COLUMNS
 from tier_local.learning.data.trainer_columns import infer_column_types
 from tier_local.learning.kinds.base import DraftRequest, review_tokens
 from tier_local.learning.kinds.features import round_shares

@@ -75,34 +75,22 @@ def read_fields(folder: Path, data: bytes) -> list[Any]:
         "sep=;\r\n" + table(";"),
     ],
 )
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "cp1252"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_every_format_in_every_encoding(tmp_path: Path, text: str, encoding: str) -> None:
     assert read_fields(tmp_path, text.encode(encoding)) == ROWS
 
 
-@pytest.mark.parametrize(
-    ("encoding", "words"),
-    [
-        ("cp1250", "Pacjent zgłasza ból głowy, gorączkę oraz osłabienie."),
-        ("cp1251", "Пациент жалуется на головную боль и слабость."),
-        ("cp1253", "Ο ασθενής παραπονιέται για πονοκέφαλο και αδυναμία."),
-        ("cp1254", "Hasta baş ağrısı, ateş ve halsizlikten şikâyetçi."),
-        ("mac_roman", "Le patient présente une fièvre élevée et des céphalées."),
-        ("cp1252", "La pressione è più alta, perciò il paziente è tornato."),
-        ("cp1252", "A mass of 5 × 3 cm in the left lobe."),
-        ("cp1252", "Take ½ tablet at night."),
-        ("cp1252", "The visit cost 20 €."),
-        ("cp1252", "Größe"),
-    ],
-)
-def test_non_ascii_characters_are_preserved(tmp_path: Path, encoding: str, words: str) -> None:
-    text = "".join(f'"{words}";{number}\r\n' for number in range(9))
-    assert read_fields(tmp_path, f"text;label\r\n{text}".encode(encoding))[8] == {"text": words, "label": "8"}
+@pytest.mark.parametrize("encoding", ["cp1252", "mac_roman", "utf-16-le"])
+@pytest.mark.parametrize("plain_rows", [0, 1100])
+def test_another_encoding_is_refused(tmp_path: Path, encoding: str, plain_rows: int) -> None:
+    text = "text;label\n" + f"{'a dry cough ' * 90};none\n" * plain_rows + "Größe;yes\n"
+    with pytest.raises(InvalidInputError, match="as UTF-8"):
+        read_fields(tmp_path, text.encode(encoding))
 
 
 @pytest.mark.parametrize("pack", [gzip.compress, bz2.compress, lzma.compress, zstd, zipped])
 def test_compressed_files_are_read_transparently(tmp_path: Path, pack: Callable[[bytes], bytes]) -> None:
-    assert read_fields(tmp_path, pack(table(";").encode("cp1252"))) == ROWS
+    assert read_fields(tmp_path, pack(table(";").encode("utf-16"))) == ROWS
     with pytest.raises(InvalidInputError, match="damaged"):
         read_fields(tmp_path, pack(json_lines().encode())[:-12])
 
@@ -179,15 +167,8 @@ def test_trailing_empty_fields_are_ignored(tmp_path: Path) -> None:
 
 
 def test_every_line_swallowed_by_an_unclosed_quote_is_counted(tmp_path: Path) -> None:
-    found = read_fields(tmp_path, b'a,b\n"1,2\n3,4\n5,"6"\n7,8\n')
+    found = read_fields(tmp_path, b'"a",b\n"1,2\n3,4\n5,"6"\n7,8\n')
     assert [type(fields) for fields in found] == [InvalidRecordError] * 3 + [dict]
-
-
-def test_undecodable_bytes_invalidate_only_their_row(tmp_path: Path) -> None:
-    text = "\n".join(json.dumps({"a": word}, ensure_ascii=False) for word in ("größer", "für", "x"))
-    found = read_fields(tmp_path, text.encode().replace(b'"x"', b'"\xff"'))
-    assert found[:2] == [{"a": "größer"}, {"a": "für"}]
-    assert found[2] == {"a": "\udcff"}
 
 
 def test_nul_in_a_table_is_not_part_of_its_text(tmp_path: Path) -> None:
@@ -211,8 +192,10 @@ def test_row_numbers_are_line_numbers(tmp_path: Path) -> None:
         (random.Random(1).randbytes(9999), "a text file"),
         (b'[{"a": 1}, {"a": ', "from record 2 on"),
         (gzip.compress(b"PAR1", mtime=0), "unpack it"),
-        (b'a,b\n"1,2\n' + b"1,2\n" * 200, "quotation mark in line 2"),
+        (b'"a",b\n"1,2\n' + b"1,2\n" * 200, "quotation mark in line 2"),
         (b'[{"a": 1}]\n[{"a": 2}]', "extra data"),
+        (b'```json\n{"a": 1}\n```', "code fence"),
+        (b"a,b,c\n1,2,3\na,b,d\n4,5,6", "other columns"),
         (b"a,b,b,,\n1,2,3,,", "same name"),
     ],
 )
@@ -232,3 +215,17 @@ def test_row_that_repeats_a_key_is_rejected(tmp_path: Path, layout: str, row: st
     rejected, following = read_fields(tmp_path, layout.format(row, '{"dose": 3}').encode())
     assert isinstance(rejected, InvalidRecordError)
     assert following == {"dose": 3}
+
+
+@pytest.mark.parametrize("start", [b"id,text\n1,", b'id,text\n1,"', b'{"text": "', b'[{"text": "'])
+def test_a_line_beyond_the_limit_is_refused_without_reading_it_all(tmp_path: Path, start: bytes) -> None:
+    # Reading on would find the file truncated.
+    packed = gzip.compress(start) + gzip.compress(b"a" * 2**20) * 20
+    with pytest.raises(InvalidInputError, match="16,777,216 characters"):
+        read_fields(tmp_path, packed[:-9])
+
+
+def test_a_workbook_with_a_huge_cell_is_refused(tmp_path: Path) -> None:
+    parts = {"xl/workbook.xml": b"", "xl/sharedStrings.xml": b"<si><t>" + b"a" * (18 << 20)}
+    with pytest.raises(InvalidInputError, match="a cell of more than"):
+        read_fields(tmp_path, zipped(b"", **parts))

@@ -23,7 +23,7 @@ from contracts.task.tags import BUILTIN_TAGS
 from tests.support.kind_data import make_images, make_series, make_table, write_rows
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.layout import parse_assignments
-from tier_local.learning.data.sql import URL_VARIABLE
+from tier_local.learning.data.readers.sql import URL_VARIABLE
 from tier_local.learning.kinds import load_kind, metrics
 from tier_local.learning.kinds.registry import BUILTIN_KINDS
 from tier_local.learning.tasks.check import CheckResult, load_records

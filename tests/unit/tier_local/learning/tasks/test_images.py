@@ -13,10 +13,12 @@ import pytest
 from PIL import Image
 
 from collegium import Task, draft
+from contracts.task.images import PixelScale
 from tests.support.dicom_files import UNSCALED, make_dicom, make_png, make_slice, write_folder
 from tests.support.kind_data import write_rows
 from tier_local.common.errors import DictionaryError, InvalidInputError
 from tier_local.learning.data import dicom, image_files
+from tier_local.learning.data.image_scale import apply_scale
 from tier_local.learning.data.mapping import SiteMapping
 from tier_local.learning.data.pixels import Pixels
 from tier_local.learning.data.records import InvalidRecordError
@@ -149,6 +151,13 @@ def test_an_inverted_radiograph_equals_the_others(tmp_path: Path, options: dict[
         return make_dicom(number, 4095 - make_slice(), Modality="CR", **inverted, **UNSCALED)
 
     assert read_tissue(draft_images(write_folder(tmp_path, make), options=options), tmp_path) == {TISSUE}
+
+
+def test_a_sigmoid_window_is_applied_as_pydicom_does() -> None:
+    file = make_dicom(Modality="DX", WindowCenter=1000, VOILUTFunction="SIGMOID", **UNSCALED)
+    dataset, pixels = pydicom.dcmread(io.BytesIO(file)), Pixels.decode("image", convert_to_json(file))
+    expected = pydicom.pixels.apply_voi_lut(dataset.pixel_array, dataset) * 255 / (2**dataset.BitsStored - 1)
+    assert abs(apply_scale("image", pixels, PixelScale(window="header")) - expected).max() < 1
 
 
 def test_metal_changes_no_other_pixel_of_a_png(tmp_path: Path) -> None:

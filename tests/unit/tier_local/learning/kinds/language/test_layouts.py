@@ -419,7 +419,7 @@ def test_table_in_a_single_object_is_not_a_record(tmp_path: Path, row: Any) -> N
 
 
 def test_error_explains_why_a_table_has_no_records(tmp_path: Path) -> None:
-    for text, reason in (("a,b\n1,2,Smith\n", "number of fields"), ("a,b\n", "only a header")):
+    for text, reason in (("a,b\n1,2,Smith\n", "more fields"), ("a,b\n", "only a header")):
         (tmp_path / "records").write_text(text)
         with pytest.raises(InvalidInputError, match=reason):
             ConversationLayout.detect(RowFile.detect(tmp_path / "records"), {})
