@@ -96,6 +96,7 @@ nav:
       - Tasks:
           - reference/task-spec.md
           - reference/task-kinds.md
+          - reference/data-files.md
           - reference/incompatible-settings.md
       - Interfaces:
           - reference/cli.md

@@ -13,7 +13,7 @@ from itertools import accumulate, islice
 from typing import Literal, NamedTuple
 
 from tier_local.common.errors import InvalidInputError
-from tier_local.learning.data.readers.headers import SAMPLE_ROWS, Table
+from tier_local.learning.data.readers.headers import SAMPLE_ROWS, TableShape, is_key
 from tier_local.learning.data.readers.text import MAX_CHARACTERS, TextFile
 from tier_local.learning.data.records import InvalidRecordError
 from tier_local.learning.data.rows import Row
@@ -47,7 +47,7 @@ class Dialect:
 
     separator: str
     is_quoted: bool
-    table: Table
+    table: TableShape
 
     @classmethod
     def detect(cls, file: TextFile, head: str) -> "Dialect":
@@ -56,7 +56,9 @@ class Dialect:
 
         def try_dialect(separator: str, is_quoted: bool) -> Dialect:
             spans = islice(_split(lines, separator, is_quoted), SAMPLE_ROWS)
-            return cls(separator, is_quoted, Table.detect([(n, cells) for n, _, cells in spans if cells]))
+            return cls(
+                separator, is_quoted, TableShape.detect([(n, cells) for n, _, cells in spans if cells])
+            )
 
         def rank(dialect: Dialect) -> tuple[bool, int]:
             return len(dialect.table.names) > 1 and dialect.table.fit > 0.5, len(dialect.table.names)
@@ -133,7 +135,7 @@ class Dialect:
             return _BROKEN if len(span.cells) < len(self.table.names) else _TOO_WIDE
         # A note's later line can have as many commas as a row.
         is_prose = 0 in self.table.keys and '"' not in span.lines[0] and self._is_prose(span.lines[0])
-        return _BROKEN if is_prose and not self.table.begins_row(span.cells[:1]) else None
+        return _BROKEN if is_prose and not is_key(span.cells[0]) else None
 
     def _is_prose(self, line: str) -> bool:
         """Return whether a line's first separator is a comma or semicolon between words."""
@@ -147,7 +149,7 @@ class Dialect:
         if not self.table.keys:
             return not is_punctuation and len(self.table.names) > 1 and len(whole) == len(filled)
         # In "1, then 2", the number is no identifier.
-        rows = (cells for cells in whole if not (is_punctuation and cells[1:] and cells[1].startswith(" ")))
+        rows = (cells for cells in whole if not re.match(r"\s*\d\d?[,;] ", self.separator.join(cells[:2])))
         return sum(map(self.table.begins_row, rows)) >= max(2, is_punctuation * len(filled) / 2)
 
     def _continues(self, row: _Span, following: _Span) -> bool:

@@ -22,7 +22,7 @@ _PATIENT_NAMES = frozenset(map(simplify_name, (*PATIENT_COLUMNS, "patient", "sub
 
 
 @dataclass(frozen=True)
-class Table:
+class TableShape:
     """The structure of a table, as its first rows show it.
 
     Attributes:
@@ -64,8 +64,9 @@ class Table:
         """Return whether these cells have the rows' identifiers or numbers, as a note's line would not."""
         pairs = [(cells[at].strip(), key) for at, key in self.keys.items() if at < len(cells)]
         filled = [(text, key) for text, key in pairs if not _is_missing(text)]
-        return all(_KEY.fullmatch(text) for text, _ in filled) and any(
-            len(text) >= len(key) and (text.isdecimal() or not key.isdecimal()) for text, key in filled
+        return all(is_key(text) for text, _ in filled) and any(
+            len(text) >= min(len(key), max(4, len(key) - 2)) and (text.isdecimal() or not key.isdecimal())
+            for text, key in filled
         )
 
     def is_heading(self, cells: Sequence[Any]) -> bool:
@@ -117,6 +118,11 @@ class Table:
         return is_telling and not any(re.match(r"\S*[0-9]", text) for text in texts.values())
 
 
+def is_key(text: str) -> bool:
+    """Return whether a cell is one word with a digit, as identifiers, numbers and dates are."""
+    return _KEY.fullmatch(text) is not None
+
+
 def _to_texts(cells: Sequence[Any]) -> list[str]:
     return ["" if cell is None else str(cell).strip() for cell in cells]
 
@@ -138,7 +144,7 @@ def _find_keys(rows: Sequence[Sequence[str]], width: int) -> dict[int, str]:
     keys = {}
     for at in range(width):
         texts = [row[at] for row in rows if at < len(row) and not _is_missing(row[at])]
-        if len(found := list(filter(_KEY.fullmatch, texts))) > len(texts) / 2:
+        if len(found := list(filter(is_key, texts))) > len(texts) / 2:
             keys[at] = min(found, key=len)
     return keys
 
@@ -163,6 +169,6 @@ def _find_header(rows: Sequence[Sequence[str]]) -> int:
         and not (name and sum(row[index : index + 1] == [name] for row in body) > len(body) / 4)
         for index, name in enumerate(names)
     )
-    heads_keys = any(not _KEY.fullmatch(names[index]) for index in _find_keys(body, len(names)))
+    heads_keys = any(not is_key(names[index]) for index in _find_keys(body, len(names)))
     is_regular = sum(_has_width(row, len(names)) for row in body) >= 0.8 * len(body)
     return at if are_names and is_regular and (heads_keys or max(filled[:at]) == 1) else 0

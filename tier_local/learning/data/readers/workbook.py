@@ -11,7 +11,7 @@ from typing import Any
 
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.cells import RoundedNumber
-from tier_local.learning.data.readers.headers import SAMPLE_ROWS, Table
+from tier_local.learning.data.readers.headers import SAMPLE_ROWS, TableShape
 from tier_local.learning.data.rows import Row
 
 OLD_WORKBOOK_MAGIC = b"\xd0\xcf\x11\xe0"
@@ -57,7 +57,9 @@ def read_workbook(path: Path) -> Iterator[Row]:
             rows = _read_sheet(sheets[0])
             first = list(islice(rows, SAMPLE_ROWS))
             width = max(len(cells) for _, cells in first)
-            table = Table.detect([(number, cells + [""] * (width - len(cells))) for number, cells in first])
+            table = TableShape.detect(
+                [(number, cells + [""] * (width - len(cells))) for number, cells in first]
+            )
             yield from table.name_cells(path, chain(first, rows))
     except (AttributeError, LookupError, NotImplementedError, SyntaxError, TypeError, ValueError) as error:
         raise InvalidInputError(f"{path} cannot be read as a workbook; save it as CSV") from error

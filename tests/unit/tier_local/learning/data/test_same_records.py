@@ -198,6 +198,12 @@ def test_a_note_with_an_unquoted_line_break_is_never_kept_in_part(tmp_path, seed
     assert any("line break" in str(each) for each in found)
 
 
+def test_rows_with_spaces_after_their_commas_are_not_joined(tmp_path):
+    rows = draw_notes(random.Random(0), ["mrn", "text"])
+    rows[20]["text"], rows[23]["text"] = '"I cannot sleep', 'about 2"'
+    assert write_unquoted(tmp_path / "notes", rows, ", ") == rows
+
+
 def test_a_second_header_row_and_a_footer_are_no_records(tmp_path):
     rows = draw_notes(random.Random(0), ["mrn", "text"])
     lines = ["mrn|text", "Record number|The note", *("|".join(row.values()) for row in rows), "(60 rows)"]
