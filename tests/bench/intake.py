@@ -37,10 +37,11 @@ NOTES_PER_PATIENT = 5
 MAX_TIME_RATIO, MAX_MEMORY_RATIO = 11, 2
 TIMEOUT_S, POLL_S = 3600, 0.25
 APPROVAL = {"dataset": "notes", "use": "validate", "accept_weights": ["base-model", "initial-adapter"]}
-WORDS = (
+NOTE = (
     "patient reports cough, fever and chest pain since 3 days.\n Examination shows crackles; saturation 94%. "
     'Started amoxicillin 500 mg, "feels better" today. History of diabetes, hypertension and œdème.'
-).split(" ")
+)
+WORDS = NOTE.split(" ")
 
 
 def run() -> Iterator[Row]:

@@ -27,7 +27,7 @@ def test_every_command_of_the_document_works(tmp_path: Path) -> None:
     (tmp_path / "medqa.jsonl").write_text(json.dumps(exam))
     write_records(tmp_path / "notes.csv", "Question;Answer", "utf-8-sig", range(200))
     write_records(tmp_path / "test.csv", "Question;Answer", "utf-8", range(200, 212))
-    write_records(tmp_path / "letters.csv", "Frage;Antwort", "cp1252", range(60))
+    write_records(tmp_path / "letters.csv", "Frage;Antwort", "utf-16", range(60))
     output = run_page("tutorials/train.md", tmp_path)
     assert "60 of 60" in output
     assert "⟦one tablet" in output

@@ -103,6 +103,16 @@ class RecordUse:
     time_unix_s: int
 
 
+class _KnownPatients(NamedTuple):
+    hashes: set[bytes]
+    """Those with records, and the withdrawn ones."""
+    withdrawn: set[bytes]
+    tasks: Counter[bytes]
+    """Each participant's number of participations."""
+    has_unlinked: bool
+    """Whether a participant has no known record, as after a restore."""
+
+
 class ConsentLedger:
     """The consent ledger within one transaction. Obtain it from `open_ledger`."""
 
@@ -111,6 +121,7 @@ class ConsentLedger:
         self._key_id = self.keyed_hash(b"key id")
         self._added: dict[str, set[bytes]] = {table: set() for table in _MARKED_COLUMNS}
         self._stored_patients = set[bytes]()
+        self._patient_mac = hmac.new(key, b"patient\0", "sha256")
 
     def hash_records(self, records: Iterable[Record]) -> set[bytes]:
         """Return the HMACs that identify patient records in the consent database."""
@@ -168,19 +179,22 @@ class ConsentLedger:
         Releases up to 0.3.0 hashed spellings such as `'007` apart. Such a hash stays in use, with its
         withdrawal and its budget. Of several, a withdrawn one comes first, and then the one in most tasks.
         """
-        withdrawn, linked, participations = self._known_patients
-        patient = normalize_patient_id(identifier)
-        is_empty = not (withdrawn or linked or participations or self._stored_patients)
-        hashes = [
-            self.keyed_hash(b"patient\0" + each.encode(errors="surrogatepass"))
-            for each in (patient, *([] if is_empty else list_earlier_spellings(patient)))
+        known, patient = self._known_patients, normalize_patient_id(identifier)
+        is_empty = not (known.hashes or known.tasks or self._stored_patients)
+        hashes = []
+        for spelling in (patient, *([] if is_empty else list_earlier_spellings(patient))):
+            (mac := self._patient_mac.copy()).update(spelling.encode(errors="surrogatepass"))
+            hashes.append(mac.digest()[:_HASH_BYTES])
+        found = [
+            each
+            for each in hashes
+            if each in known.hashes
+            or each in self._stored_patients
+            or (known.has_unlinked and self.keyed_hash(each) in known.tasks)
         ]
-
-        def rank(each: bytes) -> tuple[bool, int, bool]:
-            tasks = participations[self.keyed_hash(each)] if participations else 0
-            return each in withdrawn, tasks, each in linked or each in self._stored_patients
-
-        return sorted((each for each in hashes if any(rank(each))), key=rank, reverse=True) or hashes[:1]
+        if len(found) > 1:
+            found.sort(key=lambda each: (each not in known.withdrawn, -known.tasks[self.keyed_hash(each)]))
+        return found or hashes[:1]
 
     def recall(self, stored: Iterable[Record], now_unix_s: int) -> None:
         """Prepare to recognize the site's stored records, and their patients, in a later export.
@@ -196,10 +210,11 @@ class ConsentLedger:
         self.withdraw(composed, now_unix_s)
 
     @cached_property
-    def _known_patients(self) -> tuple[set[bytes], set[bytes], Counter[bytes]]:
-        """The withdrawn hashes, the patients with records, and each participant's number of tasks."""
+    def _known_patients(self) -> _KnownPatients:
         linked = {each for (each,) in self._database.execute("SELECT DISTINCT patient FROM patient_records")}
-        return self.withdrawn_hashes(), linked, Counter(chain(*self.read_participants().values()))
+        withdrawn, tasks = self.withdrawn_hashes(), Counter(chain(*self.read_participants().values()))
+        has_unlinked = bool(tasks) and bool(tasks.keys() - set(map(self.keyed_hash, linked)))
+        return _KnownPatients(linked | withdrawn, withdrawn, tasks, has_unlinked)
 
     def link_patients(self, records: Iterable[Record]) -> None:
         """Remember to which patient each record belongs, if it names one."""
