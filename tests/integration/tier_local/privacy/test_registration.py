@@ -409,7 +409,7 @@ def test_a_recovery_brings_back_the_opt_outs_that_the_backup_lacks(
 ) -> None:
     (site := Site(tmp_path / "hospital")).join(private)
     backup, old = test_backup.back_up(site.home), site.home / "state"
-    withdraw(site.hospital, [], [1], [], ["P1-7", "unknown"], dry_run=False)
+    withdraw(site.hospital, [], [1], [], ["P1-7", "P404"], dry_run=False)
     home = test_backup.restore(backup)
     test_backup.run("hospital", "budget", "--recover", "--config", home, "--old-state", old)
     with open_ledger(old) as before, open_ledger(home / "state") as after:

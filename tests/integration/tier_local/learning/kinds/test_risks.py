@@ -211,6 +211,7 @@ def test_the_check_finds_a_file_that_misreads_a_missing_code(
     run: collegium.Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(table_export, "MISSING_CATEGORIES", ("",))
+    monkeypatch.setattr(table_export, "_NULLS", ("None",))
     with pytest.raises(ExportMismatchError):
         run.export(tmp_path / "model")
 
