@@ -8,7 +8,7 @@ import math
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
 
@@ -23,7 +23,7 @@ from tier_local.learning.data.dictionary import CellReader, Finding, InvalidValu
 from tier_local.learning.data.dictionary_draft import find_missing_codes, is_zero_apart
 from tier_local.learning.data.identifier_columns import split_words
 from tier_local.learning.data.image_scale import IMAGE_KINDS, ImageReader, explain_finding, parse_scale
-from tier_local.learning.data.layout import Layout
+from tier_local.learning.data.layout import Layout, get_nested
 from tier_local.learning.data.mapping import ColumnMapping
 from tier_local.learning.data.records import InvalidRecordError
 from tier_local.learning.data.row_files import RowFile
@@ -33,6 +33,7 @@ from tier_local.learning.data.units import normalize_unit
 
 _MAX_TYPOS, _MAX_TYPO_SHARE = 2, 0.1
 """Invalid cells contradict the dictionary if they exceed both."""
+_LABEL_ROLE = "completion"
 _MIN_VALUES = 10
 """Fewer say too little about a unit or a spelling."""
 _UNIT_RATIO = 6
@@ -98,6 +99,12 @@ class DictionaryCheck:
         if data.kind in IMAGE_KINDS and (options := getattr(data, "options", None)):
             name = data.columns[0]
             self._readers[name] = ImageReader(name, parse_scale(options), rules.get(name))
+        if data.labels and not names and (own := rules.get(_LABEL_ROLE)):
+            # A language model's task names no columns, so a role stands for that of its labels.
+            names, listed = (_LABEL_ROLE,), {"categories": data.labels, "allow_other": True}
+            self._readers[_LABEL_ROLE] = CellReader(
+                _LABEL_ROLE, Column(type="string").model_copy(update=listed), own
+            )
         self._tallies = {name: defaultdict[str, _Tally](_Tally) for name in self._readers}
         self._units: dict[tuple[str, bool], str] = {}
         """The unit that the files state for a column, by its name and whether the unit is a concept's id."""
@@ -122,7 +129,17 @@ class DictionaryCheck:
                 raise InvalidInputError(
                     f"{file.path} has another unit for {name!r} than an earlier file; convert it"
                 )
-        return layout.read(file, partial(self._convert, file, layout.has_readings))
+        rows = layout.read(file, partial(self._convert, file, layout.has_readings))
+        if self._columns or _LABEL_ROLE not in self._readers:
+            return rows
+        return map(partial(self._translate_label, layout.columns.get(_LABEL_ROLE, ())), rows)
+
+    def _translate_label(self, names: tuple[str, ...], row: Row) -> Row:
+        try:
+            fields, read = row.require_fields(), self._readers[_LABEL_ROLE].read
+            return replace(row, fields={**fields, **{name: read(get_nested(fields, name)) for name in names}})
+        except InvalidRecordError as error:
+            return replace(row, fields=error)
 
     def _convert(
         self, file: RowFile, is_reading: bool, fields: Mapping[str, Any], number: int
