@@ -6,8 +6,10 @@ the task's author chooses the limits, so counts or positions of the values outsi
 """
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
+from itertools import chain
 from typing import TYPE_CHECKING, NamedTuple, Self
 
 from pydantic import BaseModel
@@ -17,12 +19,19 @@ from contracts.job import GrantedUse
 from contracts.sanitize import quote, quote_all
 from contracts.task import TaskSpec
 from contracts.task.data import Data, is_builtin_kind
-from tier_local.common.errors import PolicyRefusalError
+from tier_local.common.errors import InvalidInputError, PolicyRefusalError
 from tier_local.learning.data.mapping import DEFAULT_MAX_LEFT_OUT, ColumnMapping
-from tier_local.learning.data.records import InvalidRecordError, Record, RecordReader, parse_record
+from tier_local.learning.data.records import (
+    RECORD_FILES,
+    InvalidRecordError,
+    Record,
+    RecordReader,
+    parse_record,
+)
 from tier_local.learning.tasks.left_out import TRUNCATED, leaves_out_too_much
 from tier_local.site.policy.budgets import Workload, round_down_count
 from tier_local.site.policy.schema import Policy
+from tier_local.site.records import InventoryPermit
 
 if TYPE_CHECKING:
     from tier_local.learning.tasks.check import CheckResult
@@ -41,6 +50,28 @@ class DatasetCheck(BaseModel):
     columns: list[str]
     rejected_rows: int
     warnings: int
+
+
+class RejectionReason(BaseModel):
+    """Why some rows were left out, and where the first ones are in the file."""
+
+    reason: str
+    records: int
+    first: list[str]
+
+
+class DatasetReport(BaseModel):
+    """What the check found in the file from which a data set was registered. It quotes no record.
+
+    `identifiers` counts the records that seem to contain a direct identifier, by its kind.
+    """
+
+    files: list[str]
+    usable: int
+    withdrawn: int
+    rejected: list[RejectionReason]
+    warnings: list[str]
+    identifiers: dict[str, int]
 
 
 class Lengths(BaseModel):
@@ -73,6 +104,7 @@ class Provenance(BaseModel):
     check: DatasetCheck
     max_left_out: float = DEFAULT_MAX_LEFT_OUT
     lengths: Lengths | None = None
+    report: DatasetReport | None = None
 
 
 class DatasetSize(NamedTuple):
@@ -81,6 +113,65 @@ class DatasetSize(NamedTuple):
     training: int
     heldout: int
     test: int
+
+    @classmethod
+    def from_files(cls, files: Mapping[str, Sequence[bytes]]) -> Self:
+        """Count lines that are given by file name."""
+        return cls(*(len(files[name]) for name in RECORD_FILES))
+
+    @classmethod
+    def measure(cls, stored: InventoryPermit) -> Self:
+        """Count a data set's records. A missing or damaged file has none."""
+        counts = dict.fromkeys(RECORD_FILES, 0)
+        for name in counts:
+            with suppress(InvalidInputError):
+                counts[name] = stored.count(name)
+        return cls(*counts.values())
+
+    def list_shortfalls(self, policy: Policy, spec: TaskSpec, uses: Iterable[GrantedUse]) -> list[str]:
+        """Return why the site would refuse a task's work on so few records, for each of these uses."""
+        found = ((use, _find_shortfall(self, policy, spec, use)) for use in uses)
+        return [f"for the use {use}, {reason}" for use, reason in found if reason]
+
+
+@dataclass(frozen=True)
+class IncomingRecords:
+    """The records that are about to replace those of a data set.
+
+    Attributes:
+        spec: The task for which the hospital registers them.
+        files: Their lines, by file name.
+        provenance: Their origin.
+        export_digest: The digest that they would have together with the withdrawn records of their export.
+        stored: The records that they replace.
+    """
+
+    spec: TaskSpec
+    files: Mapping[str, Sequence[bytes]]
+    provenance: Provenance
+    export_digest: str
+    stored: InventoryPermit
+
+    @property
+    def size(self) -> DatasetSize:
+        """Their number in each part."""
+        return DatasetSize.from_files(self.files)
+
+    def find_misfits(self, other: TaskSpec) -> list[str]:
+        """Return the reasons why another task cannot use them."""
+        return find_misfits(other, chain(*self.files.values()), self.provenance)
+
+    def find_shortfalls(self, policy: Policy, spec: TaskSpec) -> list[str]:
+        """Return why they are too few for an approved task, in the uses for which the stored ones suffice."""
+        old = DatasetSize.measure(self.stored)
+        uses = [use for use in policy.grants[spec.digest].uses if not _find_shortfall(old, policy, spec, use)]
+        return self.size.list_shortfalls(policy, spec, uses)
+
+    def measure_retained_share(self) -> float:
+        """Return the share of the stored patients that are among them. An unnamed one is known by the row."""
+        patients = {each.owner for each in self.stored.read_all()}
+        lost = patients.difference(each.owner for each in map(parse_record, chain(*self.files.values())))
+        return 1 - len(lost) / max(1, len(patients))
 
 
 def find_conflicts(stored: Data, wanted: Data) -> Iterator[str]:
@@ -136,22 +227,6 @@ def find_misfits(spec: TaskSpec, lines: Iterable[bytes], provenance: Provenance 
     if losses and (not records or leaves_out_too_much(losses, len(records) + reasons.total(), limit)):
         return [f"too many records would be left out ({max(losses, key=losses.__getitem__)})"]
     return _find_contradictions(spec.data, records, provenance)
-
-
-def find_shortfalls(old: DatasetSize, new: DatasetSize, policy: Policy, spec: TaskSpec) -> list[str]:
-    """Return why the new records are too few for an approved task, in the uses for which the old suffice."""
-    return [
-        f"for the use {use}, {reason}"
-        for use in policy.grants[spec.digest].uses
-        if (reason := _find_shortfall(new, policy, spec, use)) and not _find_shortfall(old, policy, spec, use)
-    ]
-
-
-def measure_retained_share(old: Iterable[Record], new_lines: Iterable[bytes]) -> float:
-    """Return the share of the old patients that are in the new lines. An unnamed one is known by the row."""
-    patients = {each.owner for each in old}
-    lost = patients.difference(each.owner for each in map(parse_record, new_lines))
-    return 1 - len(lost) / max(1, len(patients))
 
 
 def _estimate_length_losses(spec: TaskSpec, provenance: Provenance | None, records: int) -> dict[str, float]:

@@ -17,6 +17,7 @@ from collegium.common.machine.errors import MachineStateError
 from collegium.common.system.files import locked_folder
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.task import TaskSpec
+from tier_local.hospital.dataset_fit import IncomingRecords
 from tier_local.learning.data.records import hash_record_files, hash_record_lines, hash_record_mixtures
 from tier_local.site.checkpoints import delete_checkpoints
 from tier_local.site.policy.approval import list_offered_tasks, replace_policy, with_dataset, without_grants
@@ -69,6 +70,18 @@ class RegistrationEffects:
     extended: list[str]
 
 
+@dataclass(frozen=True)
+class _Plan:
+    """A registration's entry in the policy, and the tasks whose grants it revokes and extends."""
+
+    dataset: Dataset
+    is_same: bool
+    extends_waiver: bool
+    revoked: list[str]
+    extended: list[str]
+    effects: RegistrationEffects
+
+
 class Waiver(BaseModel):
     """The disclosure for a waiver of differential privacy for a data set, and whether it is in force.
 
@@ -118,20 +131,26 @@ class DatasetProtection:
         return self._describe_waiver(read_policy(self._site.policy_file), hash_record_files(self.folder))
 
     def waive(self, disclosure_digest: str) -> None:
-        """Let approved tasks use the current records without differential privacy.
+        """Let approved tasks use the current records without differential privacy. See `with_waiver`."""
+        with self._lock_policy() as policy:
+            replace_policy(self._site.policy_file, self.with_waiver(policy, disclosure_digest))
+
+    def with_waiver(self, policy: Policy, disclosure_digest: str | None) -> Policy:
+        """Return the policy with a waiver for the current records; without a digest, as it is.
 
         Raises:
             MachineStateError: The digest is not that of `describe_waiver`'s current result.
         """
-        with self._lock_policy() as policy:
-            records_digest = hash_record_files(self.folder)
-            if disclosure_digest != self._describe_waiver(policy, records_digest).disclosure_digest:
-                message = f"that is not the current disclosure for {self.name}; read it again"
-                raise MachineStateError(message, "wrong_disclosure")
-            changes = {"privacy_waived": True, "records_digest": records_digest or ZERO_DIGEST}
-            # The new digest must not extend a declaration about earlier records to these.
-            dataset = policy.get_dataset(self.name).restrict_to(records_digest)
-            self._save(policy, dataset.model_copy(update=changes))
+        if disclosure_digest is None:
+            return policy
+        records_digest = hash_record_files(self.folder)
+        if disclosure_digest != self._describe_waiver(policy, records_digest).disclosure_digest:
+            message = f"that is not the current disclosure for {self.name}; read it again"
+            raise MachineStateError(message, "wrong_disclosure")
+        changes = {"privacy_waived": True, "records_digest": records_digest or ZERO_DIGEST}
+        # The new digest must not extend a declaration about earlier records to these.
+        dataset = policy.get_dataset(self.name).restrict_to(records_digest)
+        return with_dataset(policy, self.name, dataset.model_copy(update=changes))
 
     def revoke_waiver(self) -> None:
         """Require differential privacy again. Work without it stops, even within a round."""
@@ -177,90 +196,115 @@ class DatasetProtection:
             self._save(policy, Dataset(), self.list_tasks(policy))
 
     @contextmanager
-    def registering(
-        self,
-        spec: TaskSpec,
-        files: Mapping[str, Sequence[bytes]],
-        choices: Registration,
-        find_misfits: Callable[[TaskSpec], list[str]],
-        find_shortfalls: Callable[[Policy, TaskSpec], list[str]],
-        measure_retained_share: Callable[[], float],
-    ) -> Iterator[RegistrationEffects]:
+    def erasing(self, files: Mapping[str, Sequence[bytes]]) -> Iterator[None]:
+        """Guard a block that reduces the files to these lines. The declarations hold for them too."""
+        with self._lock_policy() as policy:
+            current = policy.get_dataset(self.name).restrict_to(hash_record_files(self.folder))
+            if current.records_digest is None:
+                yield
+                return
+            policy = self._cover_mixtures(policy, files)
+            yield
+            changes = {"records_digest": hash_record_lines(files), "refresh_digests": ()}
+            self._save(policy, current.model_copy(update=changes))
+
+    def preview(self, records: IncomingRecords, choices: Registration) -> RegistrationEffects:
+        """Return what `registering` would yield, or raise as it would. Changes nothing."""
+        return self._plan(read_policy(self._site.policy_file), records, choices).effects
+
+    @contextmanager
+    def registering(self, records: IncomingRecords, choices: Registration) -> Iterator[RegistrationEffects]:
         """Guard a block that writes the records for a task, and yield what that does to earlier decisions.
 
         Other records than the registered ones end the waiver and the other tasks' grants, unless they are a
         refresh. A waiver that was given in advance stays, for the first records of a task that needs it.
 
         Args:
-            spec: The task for which the hospital registers them. It keeps its grant.
-            files: The lines that the block writes, by file name.
+            records: What the block writes. The task that they are for keeps its grant.
             choices: The hospital's declaration about them, and its decision about the other tasks.
-            find_misfits: Returns the reasons why another task cannot use them.
-            find_shortfalls: Returns the reasons why they are too few for a task that has enough now.
-            measure_retained_share: Returns the share of the current patients that are among them.
 
         Raises:
             MachineStateError: They would break a task, the hospital has not agreed to what ends or is
                 extended, or the task needs a declaration that is missing.
         """
         with self._lock_policy() as policy:
-            old, records_digest = policy.get_dataset(self.name), hash_record_lines(files)
-            new = Dataset(one_row_per_person=choices.one_row_per_person, records_digest=records_digest)
-            # The policy also knows the records that a restored site no longer has.
-            known_digest = None if old.records_digest == ZERO_DIGEST else old.records_digest
-            old_digest = known_digest or hash_record_files(self.folder)
-            is_same, is_replacement = old_digest == records_digest, old_digest not in (None, records_digest)
-            if is_replacement and not choices.may_replace:
-                raise MachineStateError(
-                    f"these are new records for {self.name}, and extending an approval to them needs a token "
-                    "with the scope policy",
-                    "dataset_in_use",
-                )
-            is_awaited = old_digest is None and find_privacy_gap(policy.privacy, new, spec) is not None
-            extends_waiver = is_replacement and choices.refresh and old.privacy_waived
-            if extends_waiver:
-                self._require_same_cohort(old, measure_retained_share)
-            is_waived = old.privacy_waived and (is_same or is_awaited or extends_waiver)
-            new = new.model_copy(update={"privacy_waived": is_waived})
-
-            def find_reasons(other: TaskSpec) -> Iterator[str]:
-                yield from find_misfits(other)
-                # The end of a waiver is reported below, and a task that is refused already loses nothing.
-                was_protected = find_privacy_gap(policy.privacy, old, other) is None
-                if was_protected and (refusal := find_privacy_refusal(policy.privacy, self.name, new, other)):
-                    yield refusal.detail
-
-            if not choices.revoke_others:
-                self.require_unbroken(policy, spec, find_reasons)
-            tasks = self.list_tasks(policy)
-            others = [] if is_same or choices.refresh else [each for each in tasks if each != spec.digest]
-            revoked = _describe_decisions(others, old.privacy_waived and not is_waived)
-            if revoked and not choices.revoke_others:
-                keep = ", or --refresh if they are a later export of the same cohort" * (not choices.refresh)
-                raise MachineStateError(
-                    f"these are new records for {self.name}, not covered by {' or '.join(revoked)}. Approve "
-                    "the task for another data set, or pass --revoke-others to end what does not cover them"
-                    + keep,
-                    "dataset_in_use",
-                )
-            if policy.approves(spec.digest) and spec.privacy is not None and not old.privacy_waived:
-                self._require_fit(policy, new, spec)
-            if is_replacement:
-                self._require_enough_records(without_grants(policy, others), find_shortfalls)
-            if extends_waiver:
-                # Tasks keep running while old and new files are mixed, also if a kill leaves them so.
-                current = old.restrict_to(hash_record_files(self.folder))
-                mixtures = hash_record_mixtures(self.folder, files)
-                policy = self._save(policy, current.model_copy(update={"refresh_digests": mixtures}))
-            elif not is_same:
+            plan = self._plan(policy, records, choices)
+            if plan.extends_waiver:
+                policy = self._cover_mixtures(policy, records.files)
+            elif not plan.is_same:
                 # A kill may leave old and new records mixed, so nothing is declared about them yet.
-                policy = self._save(policy, new.model_copy(update={"one_row_per_person": False}), others)
-            kept = [each for each in tasks if is_replacement and each not in others]
-            yield RegistrationEffects(revoked, _describe_decisions(kept, extends_waiver))
-            self._save(policy, new)
+                undeclared = plan.dataset.model_copy(update={"one_row_per_person": False})
+                policy = self._save(policy, undeclared, plan.revoked)
+            yield plan.effects
+            self._save(policy, plan.dataset)
             # A task's optimizer holds traces of the replaced records.
-            for digest in kept:
+            for digest in plan.extended:
                 delete_checkpoints(self._site.state_folder, digest)
+
+    def _plan(self, policy: Policy, records: IncomingRecords, choices: Registration) -> _Plan:
+        spec, old = records.spec, policy.get_dataset(self.name)
+        records_digest = records.provenance.records_digest
+        new = Dataset(one_row_per_person=choices.one_row_per_person, records_digest=records_digest)
+        # The policy also knows the records that a restored site no longer has.
+        known_digest = None if old.records_digest == ZERO_DIGEST else old.records_digest
+        old_digest = known_digest or hash_record_files(self.folder)
+        is_same = old_digest in (records_digest, records.export_digest)
+        is_replacement = old_digest is not None and not is_same
+        if is_replacement and not choices.may_replace:
+            raise MachineStateError(
+                f"these are new records for {self.name}, and extending an approval to them needs a token "
+                "with the scope policy",
+                "dataset_in_use",
+            )
+        is_awaited = old_digest is None and find_privacy_gap(policy.privacy, new, spec) is not None
+        extends_waiver = is_replacement and choices.refresh and old.privacy_waived
+        if extends_waiver:
+            self._require_same_cohort(old, records.measure_retained_share)
+        is_waived = old.privacy_waived and (is_same or is_awaited or extends_waiver)
+        new = new.model_copy(update={"privacy_waived": is_waived})
+
+        def find_reasons(other: TaskSpec) -> Iterator[str]:
+            yield from records.find_misfits(other)
+            # The end of a waiver is reported below, and a task that is refused already loses nothing.
+            was_protected = find_privacy_gap(policy.privacy, old, other) is None
+            if was_protected and (refusal := find_privacy_refusal(policy.privacy, self.name, new, other)):
+                yield refusal.detail
+
+        if not choices.revoke_others:
+            self.require_unbroken(policy, spec, find_reasons)
+        tasks = self.list_tasks(policy)
+        others = [] if is_same or choices.refresh else [each for each in tasks if each != spec.digest]
+        revoked = _describe_decisions(others, old.privacy_waived and not is_waived)
+        if revoked and not choices.revoke_others:
+            keep = ", or --refresh if they are a later export of the same cohort" * (not choices.refresh)
+            raise MachineStateError(
+                f"these are new records for {self.name}, not covered by {' or '.join(revoked)}. Approve "
+                "the task for another data set, or pass --revoke-others to end what does not cover them"
+                + keep,
+                "dataset_in_use",
+            )
+        if policy.approves(spec.digest) and spec.privacy is not None and not old.privacy_waived:
+            self._require_fit(policy, new, spec)
+        if is_replacement:
+            self._require_enough_records(without_grants(policy, others), records.find_shortfalls)
+        uses = policy.grants[spec.digest].uses if policy.approves(spec.digest) else ()
+        # A hospital that is too small to vote can still train.
+        needed = [use for use in uses if use == "train"] or uses
+        if needed and len(reasons := records.size.list_shortfalls(policy, spec, needed)) == len(needed):
+            raise MachineStateError(
+                f"these records are too few for the task {spec.name}: {'; '.join(reasons)}. Check that the "
+                "export is complete, or approve the task without that use",
+                "too_few_records",
+            )
+        kept = [each for each in tasks if is_replacement and each not in others]
+        effects = RegistrationEffects(revoked, _describe_decisions(kept, extends_waiver))
+        return _Plan(new, is_same, extends_waiver, others, kept, effects)
+
+    def _cover_mixtures(self, policy: Policy, files: Mapping[str, Sequence[bytes]]) -> Policy:
+        """Keep tasks running while old and new files are mixed, also if a kill leaves them so."""
+        current = policy.get_dataset(self.name).restrict_to(hash_record_files(self.folder))
+        mixtures = hash_record_mixtures(self.folder, files)
+        return self._save(policy, current.model_copy(update={"refresh_digests": mixtures}))
 
     def _require_enough_records(
         self, policy: Policy, find_shortfalls: Callable[[Policy, TaskSpec], list[str]]

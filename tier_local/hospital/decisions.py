@@ -1,6 +1,8 @@
 """A hospital's decisions about tasks: planning, checking and storing an approval, and refusing."""
 
+import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import chain, count
 
 from collegium.common.cli.output import CommandError, bad_input
@@ -13,7 +15,8 @@ from tier_local.site import weights
 from tier_local.site.checkpoints import delete_checkpoints
 from tier_local.site.offers import InboxState
 from tier_local.site.policy import approval
-from tier_local.site.policy.schema import ROOT_DATASET, Grant, Policy, find_base_model_refusal
+from tier_local.site.policy.schema import ROOT_DATASET, Grant, find_base_model_refusal
+from tier_local.site.policy.task_review import describe_changes
 from tier_local.site.settings import SiteFile
 
 StartCheck = Callable[[SiteFile, TaskSpec], bool]
@@ -43,17 +46,28 @@ def plan_grant(
     outside_weights: Sequence[str] | None = None,
     relies_on: Sequence[str] | None = None,
 ) -> Grant:
-    """Return what an approval would grant. A request for counts gets only `statistics` by default."""
+    """Return what an approval would grant.
+
+    An option that is None stays as it is in the task's current approval, or else has its default. A request
+    for counts gets only `statistics` by default. An expired approval is renewed if no option changes it.
+    """
+    old = (policy := hospital.read_policy()).grants.get(spec.digest)
     if relies_on and not spec.shares_noise:
         raise bad_input(
             "in this task, each hospital adds its own noise or none: rely on nobody", "no_shared_noise"
         )
-    if unknown := set(relies_on or ()) - (hospital.read_policy().peers.keys() - {hospital.settings.name}):
+    if (
+        unknown := set(relies_on or ())
+        - (policy.peers.keys() - {hospital.settings.name})
+        - set(old.relies_on if old else ())
+    ):
         message = (
             f"{', '.join(sorted(unknown))}: you can rely only on other hospitals that `peers` in your "
             "policy lists. Ask each for its entry, which `collegium hospital status` prints"
         )
         raise bad_input(message, "unknown_peer")
+    if not uses and old is not None and old.uses != ("statistics",):
+        uses = old.uses
     inbox = InboxState.read(hospital.settings.state_folder)
     if not uses and inbox.may_be_template(digest := spec.digest):
         if (offer := inbox.offers.get(digest)) is None or offer.task is not None:
@@ -62,29 +76,53 @@ def plan_grant(
             raise bad_input(message, "no_use")
         uses = ["statistics"]
     dataset = dataset or name_dataset(hospital, spec)
-    return approval.plan_grant(spec, dataset, rounds, uses, days, outside_weights, relies_on)
+    if old is None:
+        return approval.plan_grant(spec, dataset, rounds, uses, days, outside_weights, relies_on)
+    new = approval.build_grant(
+        dataset,
+        old.rounds if rounds is None else rounds,
+        uses or old.uses,
+        days,
+        old.outside_weights if outside_weights is None else outside_weights,
+        old.relies_on if relies_on is None else relies_on,
+    )
+    if days is not None:
+        return new
+    kept = new.model_copy(update={"expires_unix_s": old.expires_unix_s})
+    if time.time() < old.expires_unix_s:
+        return kept
+    if describe_changes(old, kept):
+        raise bad_input("the approval has expired, so say for how many days the changed one holds", "no_days")
+    return new
 
 
-def find_conflict(hospital: Hospital, spec: TaskSpec, dataset: str) -> CommandError | None:
+def find_conflict(
+    hospital: Hospital, spec: TaskSpec, dataset: str, waiver: str | None = None
+) -> CommandError | None:
     """Return why a data set's protection or stored columns rule out a task's approval, if they do.
 
     No value decides this: any token can ask, about a spec that the server chose, and is not audited.
+    `waiver` is as in `approve_task`.
     """
     try:
-        _require_usable(hospital, spec, dataset, hospital.read_policy(), with_values=False)
+        _require_usable(hospital, spec, dataset, waiver, with_values=False)
     except CommandError as error:
         return error
     return None
 
 
 def require_approvable(
-    hospital: Hospital, spec: TaskSpec, grant: Grant, is_own_start: StartCheck = weights.is_own_start
+    hospital: Hospital,
+    spec: TaskSpec,
+    grant: Grant,
+    is_own_start: StartCheck = weights.is_own_start,
+    waiver: str | None = None,
 ) -> None:
     """Raise unless the task fits its data set's protection and records, and has no weights to accept.
 
     An initial adapter that cannot be recomputed yet is left to the site, which checks before every job.
     """
-    _require_usable(hospital, spec, grant.dataset, policy := hospital.read_policy(), with_values=True)
+    _require_usable(hospital, spec, grant.dataset, waiver, with_values=True)
     if set(grant.uses) == {"statistics"}:
         # Counting runs no model.
         return
@@ -93,7 +131,7 @@ def require_approvable(
     if "initial-adapter" in grant.outside_weights:
         return
     site = hospital.settings.site_file()
-    if weights.can_recompute_at_approval(site, spec, policy) and not is_own_start(site, spec):
+    if weights.can_recompute_at_approval(site, spec, hospital.read_policy()) and not is_own_start(site, spec):
         raise MachineStateError(weights.OUTSIDE_START, "outside_initial_adapter")
 
 
@@ -102,29 +140,39 @@ def approve_task(
     spec: TaskSpec,
     grant: Grant,
     is_own_start: StartCheck = weights.is_own_start,
-    seen: Policy | None = None,
+    *,
+    seen: str | None = None,
+    waiver: str | None = None,
 ) -> None:
     """Give a task this grant in place of any earlier one, even if it was refused, and keep its spec.
 
-    The checks can take minutes. With `seen`, this fails if the task was decided anew since that policy.
+    Args:
+        hospital: The hospital.
+        spec: The task.
+        grant: Its approval.
+        is_own_start: Recomputes the initial adapter, which can take minutes.
+        seen: The digest of the decision that this one replaces. It fails if there has been another since.
+        waiver: The digest of the disclosure, to waive differential privacy for the data set in the same step.
     """
-    require_approvable(hospital, spec, grant, is_own_start)
-    approval.approve_task(hospital.settings.policy_file, spec.digest, grant, seen)
+    require_approvable(hospital, spec, grant, is_own_start, waiver)
+    waive = partial(hospital.get_protection(grant.dataset).with_waiver, disclosure_digest=waiver)
+    approval.approve_task(hospital.settings.policy_file, spec.digest, grant, seen, waive)
     approval.store_offered_task(hospital.settings.state_folder, spec, approved=None)
 
 
-def refuse_task(hospital: Hospital, digest: str) -> None:
+def refuse_task(hospital: Hospital, digest: str, seen: str | None = None) -> None:
     """Refuse a task, which the network learns. If it is approved, its work stops, even within a round."""
     if not hospital.read_policy().approves(digest):
         hospital.find_offer(digest)
-    approval.refuse_task(hospital.settings.policy_file, digest)
+    approval.refuse_task(hospital.settings.policy_file, digest, seen)
     delete_checkpoints(hospital.settings.state_folder, digest)
 
 
 def _require_usable(
-    hospital: Hospital, spec: TaskSpec, name: str, policy: Policy, *, with_values: bool
+    hospital: Hospital, spec: TaskSpec, name: str, waiver: str | None, *, with_values: bool
 ) -> None:
-    (dataset := hospital.get_protection(name)).require_fit(policy, spec)
+    dataset = hospital.get_protection(name)
+    dataset.require_fit(policy := dataset.with_waiver(hospital.read_policy(), waiver), spec)
     if hash_record_files(folder := dataset.folder) is None:
         return
     if with_values and spec.privacy is not None:

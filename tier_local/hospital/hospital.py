@@ -2,8 +2,8 @@
 
 import json
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal, Self, TypeVar
@@ -15,7 +15,7 @@ from collegium.common.cli.output import bad_input
 from collegium.common.http.proxies import adopt_service_proxy, apply_proxy_settings
 from collegium.common.machine.errors import MachineStateError, UnknownItemError
 from collegium.common.system.checks import Check
-from collegium.common.system.files import locked_folder, read_untrusted_file
+from collegium.common.system.files import atomic_write, locked_folder, read_untrusted_file
 from collegium.common.system.privileges import become_owner
 from collegium.common.system.settings_file import find_settings
 from contracts.digests import sha256_digest
@@ -297,6 +297,18 @@ class Hospital:
         except ValidationError:
             raise InvalidInputError(f"{file} is damaged; register the records again") from None
         return provenance if provenance.records_digest == hash_record_files(folder) else None
+
+    def write_provenance(self, name: str, provenance: Provenance) -> None:
+        """Store the origin of a data set's records. Needs `lock_records`."""
+        data = provenance.model_dump_json(by_alias=True).encode()
+        atomic_write(self.get_provenance_file(name), data, is_private=True)
+
+    @contextmanager
+    def lock_records(self) -> Iterator[None]:
+        """Keep registrations and withdrawals apart, so that none stores a record that another has erased."""
+        (folder := self.file.with_name(_PROVENANCE_FOLDER)).mkdir(mode=0o700, exist_ok=True)
+        with locked_folder(folder):
+            yield
 
     def read_task_view(self) -> InboxView:
         """Read the policy and the inbox."""

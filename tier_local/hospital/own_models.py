@@ -1,30 +1,44 @@
 """The models that a hospital keeps: the one that its network delivered, and its own ones built on that."""
 
+import shutil
 import tempfile
 import time
 import zipfile
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from pydantic import BaseModel
+from pydantic import BaseModel, ValidationError
 
 from collegium.common.machine.errors import MachineStateError, UnknownItemError
-from collegium.common.system.files import atomic_writer
+from collegium.common.system.files import atomic_writer, locked_folder
 from contracts.adapter.manifest import Buffer
-from contracts.digests import digest_chunks, sha256_digest
+from contracts.digests import digest_chunks, file_digest, sha256_digest
 from contracts.task import TaskSpec
 from contracts.task.parent import read_parent
 from tier_local.common.errors import InvalidInputError, PluginError
 from tier_local.common.files import mmap_chunks
 from tier_local.hospital.hospital import Hospital
+from tier_local.hospital.uploads import hiding_folder
 from tier_local.learning.data.mapping import SiteMapping
 from tier_local.learning.evaluation.calibration import Calibration
 from tier_local.learning.evaluation.results import COMPARISON_FILE, FEDERATED, SHARED, Evaluation
 from tier_local.nvflare.provisioning import hospital as provisioning
 from tier_local.nvflare.runners.sandbox_profiles import build_site_profile
-from tier_local.site.final_models import iter_final_model
+from tier_local.site.final_models import (
+    delete_final_model,
+    find_arrival_unix_s,
+    iter_final_model,
+    keep_final_model,
+)
 from tier_local.site.policy import approval
 
+CONSORTIUM = "consortium"
+"""Names the delivered model as it is. The hospital's own `shared` is that model, adjusted to its patients."""
+_OWN_PROTECTION = (
+    "It was fitted to this hospital's records without noise, so no differential privacy covers it. "
+    "Protect it like the records."
+)
 _SECONDS_BETWEEN_PROGRESS = 5.0
 
 
@@ -33,13 +47,57 @@ class FinalModel(BaseModel):
 
     digest: str
     size_bytes: int
+    protection: str
+
+
+class ExportedModel(BaseModel):
+    """The model that was exported, by the name with which to download it, and what protects its patients."""
+
+    adapter: str
+    protection: str
 
 
 def describe_final_model(hospital: Hospital, spec: TaskSpec) -> FinalModel:
     """Hash the model that the network has delivered for a task."""
     _require_delivered(hospital, spec)
     digest = digest_chunks(_iter_final_model(hospital, spec))
-    return FinalModel(digest=digest, size_bytes=spec.manifest.file_bytes)
+    return FinalModel(
+        digest=digest, size_bytes=spec.manifest.file_bytes, protection=_describe_protection(spec)
+    )
+
+
+def delete_models(hospital: Hospital, digest: str) -> None:
+    """Delete a task's delivered model, the hospital's own models for it, and their exports."""
+    state, folder = hospital.settings.state_folder, _get_results_folder(hospital, digest)
+    with lock_results(hospital):
+        if find_arrival_unix_s(state, digest) is None and not folder.exists():
+            raise UnknownItemError(f"the hospital has no model of the task {digest}")
+        delete_final_model(state, digest)
+        if folder.exists():
+            shutil.rmtree(folder)
+
+
+@contextmanager
+def lock_results(hospital: Hospital) -> Iterator[None]:
+    """Keep `personalize` from storing models within the block, and delete what a killed one has left."""
+    (root := hospital.file.with_name(provisioning.RESULTS_FOLDER)).mkdir(mode=0o700, exist_ok=True)
+    with locked_folder(root):
+        for unfinished in list(root.glob(".*/")):
+            shutil.rmtree(unfinished)
+        yield
+
+
+def erase_own_models(hospital: Hospital, digest: str) -> None:
+    """Delete the hospital's own models for a task, but never its only copy of the consortium's."""
+    state, folder = hospital.settings.state_folder, find_results(hospital, digest)
+    # A damaged comparison must not keep them on the disk.
+    with suppress(ValidationError):
+        shared = read_comparison(hospital, digest).adapter_digests[SHARED]
+        copies = (each for each in folder.rglob("*.safetensors") if file_digest(each) == shared)
+        if find_arrival_unix_s(state, digest) is None and (copy := next(copies, None)):
+            keep_final_model(state, digest, copy)
+    # In one step: `lock_results` deletes the rest after a kill.
+    shutil.rmtree(folder.rename(folder.with_name(f".{digest}")))
 
 
 def personalize(
@@ -87,9 +145,10 @@ def personalize(
 
 def find_results(hospital: Hospital, digest: str) -> Path:
     """Return the folder with the hospital's own models for a task, which `collegium.Run` can open."""
-    if not _has_results(hospital, digest):
+    if not has_results(hospital, digest):
         raise UnknownItemError(
-            f"the hospital has no models for the task {digest}: personalize its model first"
+            f"the hospital has no models of its own for the task {digest}: personalize its model first. "
+            f"The delivered one is called {CONSORTIUM}"
         )
     return _get_results_folder(hospital, digest)
 
@@ -113,7 +172,8 @@ def recalibrate_model(
     run = Run.load(find_results(hospital, digest), hospital.settings.model_cache)
     hospital.require_plugin(run.spec)
     progress(f"recalibrating {adapter or run.default_adapter}")
-    fitted = run.recalibrate(file, mapping=mapping.to_tables(), adapter=adapter)
+    with hiding_folder(file):
+        fitted = run.recalibrate(file, mapping=mapping.to_tables(), adapter=adapter)
     for export in run.folder.glob("export*.zip"):
         export.unlink()
     return fitted
@@ -125,18 +185,18 @@ def get_export_file(hospital: Hospital, digest: str, adapter: str) -> Path:
 
 
 def require_exportable(hospital: Hospital, digest: str, adapter: str | None) -> None:
-    """Raise unless the hospital has this model. Before `personalize`, it has only the delivered one."""
-    if adapter not in (None, SHARED) or _has_results(hospital, digest):
-        find_results(hospital, digest)
-    else:
-        _require_delivered(hospital, spec := hospital.find_approved(digest))
+    """Raise unless the hospital has this model. Before `personalize`, it has only the consortium's."""
+    if _means_consortium(hospital, digest, adapter):
+        _require_delivered(hospital, spec := hospital.find_offer(digest))
         next(_iter_final_model(hospital, spec))
+    else:
+        find_results(hospital, digest)
 
 
 def export_model(
     hospital: Hospital, digest: str, adapter: str | None, progress: Callable[[str], None], *, merged: bool
-) -> str:
-    """Export one of the hospital's own models, or else the delivered one, and return the model's name."""
+) -> ExportedModel:
+    """Export the consortium's model or one of the hospital's own. None is its choice, if it has any."""
     from tier_local.learning.kinds.base import is_merged_by_default
     from tier_local.learning.models import model_cache
     from tier_local.learning.run import Run
@@ -144,13 +204,13 @@ def export_model(
     require_exportable(hospital, digest, adapter)
     cache = hospital.settings.model_cache
     with tempfile.TemporaryDirectory() as scratch:
-        if _has_results(hospital, digest):
-            run = Run.load(find_results(hospital, digest), cache)
-            name = adapter or run.default_adapter
-        else:
+        if _means_consortium(hospital, digest, adapter):
             run = Run.create(Path(scratch, "run"), hospital.find_offer(digest), model_cache=cache)
-            name, adapter = SHARED, None
+            name, adapter, protection = CONSORTIUM, None, _describe_protection(run.spec)
             run.add_adapter(FEDERATED, mmap_chunks(_iter_final_model(hospital, run.spec)))
+        else:
+            run = Run.load(find_results(hospital, digest), cache)
+            name, protection = adapter or run.default_adapter, _OWN_PROTECTION
         hospital.require_plugin(run.spec)
         progress(f"exporting {name}")
         # After a failure, nobody must take an earlier export for this one.
@@ -164,12 +224,30 @@ def export_model(
         except PluginError:
             # More roles may read a job's error than may download the weights that the plugin got.
             raise PluginError("the plugin's export failed; `collegium export` shows why") from None
-        for folder in (target.parent.parent, target.parent):
-            folder.mkdir(mode=0o700, exist_ok=True)
-        with atomic_writer(target, is_private=True) as file, zipfile.ZipFile(file, "w") as archive:
-            for path in sorted(exported.rglob("*")):
-                archive.write(path, path.relative_to(exported))
-    return name
+        with lock_results(hospital):
+            # A withdrawal may have erased the model meanwhile.
+            require_exportable(hospital, digest, name)
+            target.parent.mkdir(mode=0o700, exist_ok=True)
+            with atomic_writer(target, is_private=True) as file, zipfile.ZipFile(file, "w") as archive:
+                for path in sorted(exported.rglob("*")):
+                    archive.write(path, path.relative_to(exported))
+    return ExportedModel(adapter=name, protection=protection)
+
+
+def _means_consortium(hospital: Hospital, digest: str, adapter: str | None) -> bool:
+    return adapter == CONSORTIUM or (adapter is None and not has_results(hospital, digest))
+
+
+def _describe_protection(spec: TaskSpec) -> str:
+    if (privacy := spec.privacy) is None:
+        return (
+            "It was trained without differential privacy, so it can reveal the records of every hospital "
+            "that took part. Treat it as personal data."
+        )
+    return (
+        f"It was trained with differential privacy, at most ε = {privacy.epsilon:g} and "
+        f"δ = {privacy.delta:g} per {privacy.unit} at each hospital, and is the same for all of them."
+    )
 
 
 def _require_delivered(hospital: Hospital, spec: TaskSpec) -> None:
@@ -191,7 +269,8 @@ def _iter_final_model(hospital: Hospital, spec: TaskSpec) -> Iterator[bytes]:
         raise MachineStateError(message, "invalid_model") from error
 
 
-def _has_results(hospital: Hospital, digest: str) -> bool:
+def has_results(hospital: Hospital, digest: str) -> bool:
+    """Return whether the hospital has models of its own for a task."""
     return (_get_results_folder(hospital, digest) / COMPARISON_FILE).exists()
 
 

@@ -2,47 +2,48 @@
 
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from functools import cache
-from itertools import chain
+from itertools import zip_longest
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pydantic import BaseModel
 
-from collegium.common.cli.output import bad_input
-from collegium.common.machine.errors import MachineStateError
-from collegium.common.system.files import atomic_write
+from collegium.common.cli.output import CommandError, bad_input
+from collegium.common.machine.errors import MachineStateError, UnknownItemError, translate_errors
+from collegium.common.system.files import PARTIAL_PREFIX
 from contracts.task import TaskSpec
-from tier_local.common.errors import InvalidInputError
 from tier_local.hospital.dataset_fit import (
     DatasetCheck,
+    DatasetReport,
     DatasetSize,
+    IncomingRecords,
     Lengths,
     Provenance,
     find_conflicts,
-    find_misfits,
-    find_shortfalls,
-    measure_retained_share,
 )
-from tier_local.hospital.datasets import Registration
+from tier_local.hospital.datasets import DatasetProtection, Registration
+from tier_local.hospital.erasure import remove_withdrawn
 from tier_local.hospital.hospital import Hospital
 from tier_local.hospital.review import forecast
+from tier_local.hospital.uploads import hiding_folder
 from tier_local.learning.data.mapping import NO_MAPPING, SiteMapping
-from tier_local.learning.data.records import RECORD_FILES, hash_record_files, hash_record_lines
+from tier_local.learning.data.records import RECORD_FILES, hash_record_files, hash_record_lines, parse_record
 from tier_local.learning.data.rejected import REJECTED_FILE
 from tier_local.learning.plugins import store as plugins
+from tier_local.site.erased import ERASED_FILE, ErasedRecords
 from tier_local.site.forecast import review_forecast
 from tier_local.site.policy import consent
 from tier_local.site.policy.schema import ROUND_USES
 
 if TYPE_CHECKING:
+    from tier_local.learning.data.split import Split
     from tier_local.learning.tasks.check import CheckResult
 
 
 class DatasetSummary(BaseModel):
-    """A registered data set, including any withdrawn records, and the approved tasks that use it.
+    """A data set that has records or a waiver, and the approved tasks that use it.
 
     `check` is null if the hospital wrote or changed the files itself.
     """
@@ -56,12 +57,51 @@ class DatasetSummary(BaseModel):
     check: DatasetCheck | None
 
 
+class UploadProblem(BaseModel):
+    """The error with which a registration would fail."""
+
+    code: str
+    detail: str
+
+
+class UploadPreview(BaseModel):
+    """What registering a file would do. It would succeed if there is no `problem`.
+
+    `report` is null if the file could not be read as the task's records. `formats` says how it was read, and
+    `columns` which of its columns has each role. `revoked` and `extended` are the decisions that would end,
+    and those that would carry over.
+    """
+
+    problem: UploadProblem | None = None
+    report: DatasetReport | None = None
+    formats: list[str] = []
+    columns: dict[str, list[str]] = {}
+    patients: int | None = None
+    labels: dict[str, int] = {}
+    revoked: list[str] = []
+    extended: list[str] = []
+
+
+class _Prepared(NamedTuple):
+    """A checked file as it would be stored, what withdrawals keep out of it, and the report on it."""
+
+    dataset: DatasetProtection
+    records: IncomingRecords
+    erased: ErasedRecords
+    report: dict[str, Any]
+
+
 def list_datasets(hospital: Hospital) -> list[DatasetSummary]:
-    """Return the data sets that have records."""
+    """Return the data sets that have records, and then those that have only a waiver."""
     policy, found = hospital.read_policy(), []
-    for name, folder in hospital.settings.find_datasets().items():
+    folders, site = hospital.settings.find_datasets(), hospital.settings.site_file()
+    for name in dict.fromkeys(
+        [*folders, *(key for key, each in policy.datasets.items() if each.privacy_waived)]
+    ):
+        folder, declared = site.with_dataset(name).data_folder, policy.get_dataset(name)
         patients = [record.patient for record in hospital.open_records(folder).read_all()]
-        declared = policy.get_dataset(name).restrict_to(hash_record_files(folder))
+        if name in folders:
+            declared = declared.restrict_to(hash_record_files(folder))
         provenance = hospital.read_provenance(name, folder)
         found.append(
             DatasetSummary(
@@ -77,16 +117,28 @@ def list_datasets(hospital: Hospital) -> list[DatasetSummary]:
     return found
 
 
+def read_report(hospital: Hospital, name: str) -> DatasetReport:
+    """Return what the check found when a data set was registered."""
+    provenance = hospital.read_provenance(name, hospital.find_dataset(name))
+    if provenance is None or provenance.report is None:
+        raise UnknownItemError(
+            f"the site has no report on the records of {name}; register them again for one"
+        )
+    return provenance.report
+
+
 def delete_dataset(hospital: Hospital, name: str, *, revoke_tasks: bool) -> None:
     """Delete a data set's records, grants and waiver. The consent ledger still knows who was used."""
     hospital.require_own_data_folder()
-    folder = hospital.find_dataset(name)
-    hospital.get_protection(name).clear(revoke_tasks=revoke_tasks)
-    hospital.get_provenance_file(name).unlink(missing_ok=True)
-    for file in (*RECORD_FILES, REJECTED_FILE):
-        (folder / file).unlink(missing_ok=True)
-    if folder != hospital.settings.data_folder and not any(folder.iterdir()):
-        folder.rmdir()
+    with hospital.lock_records():
+        folder = hospital.find_dataset(name)
+        hospital.get_protection(name).clear(revoke_tasks=revoke_tasks)
+        hospital.get_provenance_file(name).unlink(missing_ok=True)
+        unfinished = folder.glob(f"{PARTIAL_PREFIX}*")
+        for file in (*unfinished, *map(folder.joinpath, (*RECORD_FILES, REJECTED_FILE, ERASED_FILE))):
+            file.unlink(missing_ok=True)
+        if folder != hospital.settings.data_folder and not any(folder.iterdir()):
+            folder.rmdir()
 
 
 def choose_dataset(hospital: Hospital, spec: TaskSpec, name: str | None) -> str:
@@ -144,26 +196,25 @@ def check_dataset(
         register: If given, the usable records replace those of a data set.
         mapping: The hospital's own names, units and spellings.
     """
-    # Imported late, because they load PyArrow and Transformers.
-    from tier_local.learning.data.layout import parse_assignments
-    from tier_local.learning.kinds import load_kind
-    from tier_local.learning.models import model_cache
-    from tier_local.learning.tasks.check import check_data
+    from tier_local.learning.tasks.check import write_lines
 
     if register:
         require_registrable(hospital, spec, register)
-    hospital.require_plugin(spec)
-    model = model_cache.find(spec.base_model, hospital.settings.model_cache)
-    plugin = plugins.find_plugin(spec, hospital.settings.model_cache)
-    kind, named = load_kind(spec.data, model, plugin), parse_assignments(columns, "--column")
-    kind.require_fits(spec)
-    checked = check_data(
-        kind, file, mapping.name_columns(named), lambda done: progress(f"checked {done} records"), mapping
-    )
-    checked.require_mostly_kept(mapping.max_left_out)
-    if register is None:
-        return checked.summarize()
-    report, policy = dict(_register(hospital, spec, checked, register, mapping)), hospital.read_policy()
+    with hiding_folder(file):
+        checked = _check_file(hospital, spec, file, columns, mapping, progress)
+        checked.require_mostly_kept(mapping.max_left_out)
+        if register is None:
+            return _summarize(hospital, checked, _hash_patients(hospital, checked.patients))
+        with hospital.lock_records():
+            hashes = _hash_patients(hospital, checked.patients)
+            dataset, records, erased, report = _prepare(hospital, spec, checked, hashes, register, mapping)
+            with dataset.registering(records, register) as effects:
+                hospital.write_provenance(dataset.name, records.provenance)
+                write_lines(dataset.folder, records.files)
+                checked.count_excluded().write(dataset.folder)
+                erased.write(dataset.folder)
+    report |= {"dataset": dataset.name, **asdict(effects)}
+    policy = hospital.read_policy()
     if (grant := policy.grants.get(spec.digest)) and not set(grant.uses).isdisjoint(ROUND_USES):
         forecast(hospital, spec, grant, None, progress)
         report["forecast"], missed = review_forecast(hospital.settings.state_folder, spec, policy)
@@ -171,18 +222,111 @@ def check_dataset(
     return report
 
 
-def _register(
-    hospital: Hospital, spec: TaskSpec, checked: "CheckResult", choices: Registration, mapping: SiteMapping
-) -> Mapping[str, Any]:
+def preview_dataset(
+    hospital: Hospital,
+    spec: TaskSpec,
+    file: Path,
+    columns: Sequence[str],
+    progress: Callable[[str], None],
+    *,
+    register: Registration,
+    mapping: SiteMapping,
+) -> UploadPreview:
+    """Apply every rule of `check_dataset` with these arguments, but store nothing."""
+    preview, checked = UploadPreview(), None
+    try:
+        with translate_errors(), hiding_folder(file):
+            checked = _check_file(hospital, spec, file, columns, mapping, progress)
+            summary = _summarize(hospital, checked, hashes := _hash_patients(hospital, checked.patients))
+            preview = UploadPreview(
+                report=_build_report(summary),
+                formats=[each["format"] for each in summary["files"]],
+                columns={
+                    role: list(names)
+                    for each in checked.layouts.values()
+                    for role, names in each.columns.items()
+                },
+                patients=summary["patients"],
+                labels={each["name"]: each["records"] for each in summary["strata"]}
+                if spec.data.labels
+                else {},
+            )
+            checked.require_mostly_kept(mapping.max_left_out)
+            require_registrable(hospital, spec, register)
+            prepared = _prepare(hospital, spec, checked, hashes, register, mapping)
+            effects = prepared.dataset.preview(prepared.records, register)
+            return preview.model_copy(
+                update={"report": prepared.records.provenance.report, **asdict(effects)}
+            )
+    except CommandError as error:
+        # A message may end with the report, which the preview has as data.
+        detail = str(error).removesuffix(f"\n{checked}")
+        return preview.model_copy(update={"problem": UploadProblem(code=error.code, detail=detail)})
+
+
+def _check_file(
+    hospital: Hospital,
+    spec: TaskSpec,
+    file: Path,
+    columns: Sequence[str],
+    mapping: SiteMapping,
+    progress: Callable[[str], None],
+) -> "CheckResult":
+    # Imported late, because they load PyArrow and Transformers.
+    from tier_local.learning.data.layout import parse_assignments
+    from tier_local.learning.kinds import load_kind
+    from tier_local.learning.models import model_cache
+    from tier_local.learning.tasks.check import check_data
+
+    hospital.require_plugin(spec)
+    model = model_cache.find(spec.base_model, hospital.settings.model_cache)
+    plugin = plugins.find_plugin(spec, hospital.settings.model_cache)
+    kind, named = load_kind(spec.data, model, plugin), parse_assignments(columns, "--column")
+    kind.require_fits(spec)
+    return check_data(
+        kind, file, mapping.name_columns(named), lambda done: progress(f"checked {done} records"), mapping
+    )
+
+
+def _summarize(
+    hospital: Hospital, checked: "CheckResult", hashes: Sequence[bytes], split: "Split | None" = None
+) -> dict[str, Any]:
+    """Return the report of `collegium check` without the withdrawn records, and their number."""
+    records = (replace(parse_record(line), patient=each) for line, each in zip_longest(checked.lines, hashes))
+    with consent.open_ledger(hospital.settings.state_folder) as ledger:
+        marks = ledger.mark_withdrawn(records) if ledger.withdrawn_hashes() else []
+    if any(marks):
+        checked = checked.select(
+            kept := [index for index, is_withdrawn in enumerate(marks) if not is_withdrawn]
+        )
+        split = split and replace(split, is_held_out=split.is_held_out[kept], is_test=split.is_test[kept])
+    return checked.summarize(split) | {"withdrawn": sum(marks)}
+
+
+def _build_report(summary: Mapping[str, Any]) -> DatasetReport:
+    return DatasetReport.model_validate({**summary, "files": [each["name"] for each in summary["files"]]})
+
+
+def _prepare(
+    hospital: Hospital,
+    spec: TaskSpec,
+    checked: "CheckResult",
+    hashes: Sequence[bytes],
+    choices: Registration,
+    mapping: SiteMapping,
+) -> _Prepared:
     from tier_local.learning.data.identifier_columns import require_known_patients
-    from tier_local.learning.tasks.check import split_lines, write_lines
+    from tier_local.learning.tasks.check import split_lines
 
     dataset = hospital.get_protection(choose_dataset(hospital, spec, choices.dataset))
     if spec.privacy and spec.privacy.unit == "patient" and not checked.patients:
         raise MachineStateError(
             "the task protects patients, so the file needs a patient column", "no_patient_column"
         )
-    hashes = _hash_patients(hospital, checked.patients)
+    with consent.open_ledger(hospital.settings.state_folder) as ledger:
+        if not hashes and ledger.has_withdrawn_patients():
+            message = "patients have withdrawn, so the file needs a patient column to leave them out"
+            raise MachineStateError(message, "no_patient_column")
     if choices.one_row_per_person and len(set(hashes)) < len(hashes):
         message = "some patients have several rows, so --one-row-per-person is not true of this file"
         raise MachineStateError(message, "repeated_patients")
@@ -193,57 +337,41 @@ def _register(
     units = len(set(hashes)) if is_per_patient else len(checked.lines)
     dataset.require_small_delta(policy := hospital.read_policy(), spec, units)
     validates_only = policy.validates_only(spec.digest)
-    split, files = split_lines(
+    # With the withdrawn records, so that the same export gives the files that their erasure has left.
+    split, export = split_lines(
         checked, hashes, isolates_patients=spec.isolates_patients, allow_empty=validates_only
     )
-    check = DatasetCheck(
-        time_unix_s=int(time.time()),
-        task_name=spec.name,
-        columns=[*spec.data.columns, *spec.data.subgroup_columns],
-        rejected_rows=checked.count_excluded().records,
-        warnings=len(checked.warnings),
-    )
-    digest = hash_record_lines(files)
+    with consent.open_ledger(hospital.settings.state_folder) as ledger:
+        files, withdrawn = remove_withdrawn(ledger, export)
+        erased = ErasedRecords().add(ledger, withdrawn)
+    if not any(files.values()):
+        raise MachineStateError("all of these records have been withdrawn", "too_few_records")
+    report = _summarize(hospital, checked, hashes, split)
+    if grant := policy.grants.get(spec.digest):
+        shortfalls = DatasetSize.from_files(files).list_shortfalls(policy, spec, grant.uses)
+        report["warnings"] = [*report["warnings"], *(f"too few records {each}" for each in shortfalls)]
     provenance = Provenance(
-        records_digest=digest,
+        records_digest=hash_record_lines(files),
         data=spec.data,
         has_patient_column=bool(hashes),
-        check=check,
+        check=DatasetCheck(
+            time_unix_s=int(time.time()),
+            task_name=spec.name,
+            columns=[*spec.data.columns, *spec.data.subgroup_columns],
+            rejected_rows=checked.count_excluded().records,
+            warnings=len(report["warnings"]),
+        ),
         max_left_out=mapping.max_left_out,
         lengths=Lengths.from_check(spec, checked),
+        report=_build_report(report),
     )
-    size = DatasetSize(*(len(files[name]) for name in RECORD_FILES))
-    with dataset.registering(
-        spec,
-        files,
-        choices,
-        lambda other: find_misfits(other, chain(*files.values()), provenance),
-        lambda policy, task: find_shortfalls(_measure_size(hospital, dataset.folder), size, policy, task),
-        lambda: measure_retained_share(
-            hospital.open_records(dataset.folder).read_all(), chain(*files.values())
-        ),
-    ) as effects:
-        (file := hospital.get_provenance_file(dataset.name)).parent.mkdir(mode=0o700, exist_ok=True)
-        atomic_write(file, provenance.model_dump_json(by_alias=True).encode(), is_private=True)
-        write_lines(dataset.folder, files)
-        checked.count_excluded().write(dataset.folder)
-    return checked.summarize(split) | {"dataset": dataset.name, **asdict(effects)}
+    export_digest = hash_record_lines(export) if withdrawn else provenance.records_digest
+    records = IncomingRecords(spec, files, provenance, export_digest, hospital.open_records(dataset.folder))
+    return _Prepared(dataset, records, erased, report)
 
 
-def _measure_size(hospital: Hospital, folder: Path) -> DatasetSize:
-    counts = dict.fromkeys(RECORD_FILES, 0)
-    for name in counts:
-        # A missing or damaged file has no records to lose.
-        with suppress(InvalidInputError):
-            counts[name] = hospital.open_records(folder).count(name)
-    return DatasetSize(*counts.values())
-
-
-def _hash_patients(hospital: Hospital, identifiers: Sequence[str]) -> list[bytes]:
+def _hash_patients(hospital: Hospital, identifiers: Sequence[str]) -> Sequence[bytes]:
     with consent.open_ledger(hospital.settings.state_folder) as ledger:
-        if not identifiers and ledger.has_withdrawn_patients():
-            message = "patients have withdrawn, so the file needs a patient column to leave them out"
-            raise MachineStateError(message, "no_patient_column")
         for folder in hospital.settings.find_datasets().values():
             ledger.recall(hospital.open_records(folder).read_all(), int(time.time()))
         return list(map(cache(ledger.hash_patient), identifiers))

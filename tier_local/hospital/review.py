@@ -1,14 +1,18 @@
 """The review of a task, for the person who decides about it."""
 
+import json
 from collections.abc import Callable, Sequence
 from functools import cache, partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from pydantic import BaseModel
 
 from contracts.job import GrantedUse
 from contracts.task import TaskSpec
 from contracts.validation.precision import describe_precision
 from tier_local.hospital.budget_outlook import RetrainingOutlook, predict_budget
+from tier_local.hospital.dataset_fit import DatasetSize
 from tier_local.hospital.decisions import name_dataset
 from tier_local.hospital.hospital import Hospital
 from tier_local.hospital.round_forecast import update_forecast
@@ -20,6 +24,7 @@ from tier_local.site.policy.schema import ROUND_USES, Grant
 from tier_local.site.policy.task_review import (
     Facts,
     Risk,
+    describe_changes,
     describe_grant,
     describe_status_sharing,
     describe_task,
@@ -27,6 +32,11 @@ from tier_local.site.policy.task_review import (
     find_risks,
 )
 
+if TYPE_CHECKING:
+    from collegium.common.machine.api.store import ApiStore
+
+APPROVAL_ACTION, REFUSAL_ACTION = "approve task {digest}", "refuse task {digest}"
+"""The audit log's texts for the two decisions."""
 _EXAMPLE_PATIENTS = 1000
 
 
@@ -37,14 +47,25 @@ class _Patients(NamedTuple):
     size: int
 
 
+class DecisionRecord(BaseModel):
+    """Who made the current decision about a task, and when, according to the audit log's row."""
+
+    principal: str
+    role: str
+    time_unix_s: int
+    audit_row: int
+
+
 class OfferReview(HospitalTask):
     """A task's use of the hospital's records in plain language, and its risks.
 
-    `summary` has five sentences by their questions, and `details` has sections of facts by their labels.
+    `summary` answers five questions, and `details` has sections of facts by their labels.
     `default_dataset` is the one that an approval gets unless it names another. `conflict` says why the data
     set of a planned approval cannot serve the task, and `needs_waiver` whether a waiver is what it lacks.
     Only the approval itself checks the stored values. At a single hospital, it also accepts the `terms`.
     `retraining` is what remains of the patients' privacy budgets afterwards, if they limit the task.
+    `changes` is how a planned approval differs from the current one. Send `decision_digest` back with a
+    decision, which then fails if somebody else has decided meanwhile.
     """
 
     summary: Facts
@@ -59,6 +80,17 @@ class OfferReview(HospitalTask):
     retraining: RetrainingOutlook | None = None
     conflict: str | None = None
     needs_waiver: bool = False
+    is_waived: bool
+    """Whether differential privacy is waived for the data set that the task has, or would get."""
+    changes: Facts
+    decision_digest: str
+    decided: DecisionRecord | None = None
+
+    def to_audit_detail(self) -> dict[str, Any]:
+        """Return what the audit log keeps of an approval: the grant, and any terms and waiver."""
+        extras = {"terms": self.terms, "privacy_waived": self.is_waived}
+        grant = self.grant.model_dump(mode="json") if self.grant else {}
+        return grant | {key: value for key, value in extras.items() if value}
 
     def describe_fully(self) -> str:
         """Return the whole review for a terminal."""
@@ -68,7 +100,9 @@ class OfferReview(HospitalTask):
             blocks.append(
                 ["The consortium's terms, which your approval accepts", *map("  {}".format, self.terms)]
             )
-        for title, facts in self.details.items():
+        for title, facts in (
+            self.details | ({"What this changes": self.changes} if self.changes else {})
+        ).items():
             blocks.append([title, *(f"  {label + ':':<12} {text}" for label, text in facts.items())])
         return "\n\n".join("\n".join(lines) for lines in blocks if lines)
 
@@ -80,8 +114,8 @@ def review_task(
 
     `records` is the file that is about to become the grant's data set.
     """
-    policy = hospital.read_policy()
-    status = (view := hospital.read_task_view()).summarize(spec.digest, spec)
+    view = hospital.read_task_view()
+    policy, status = view.policy, view.summarize(spec.digest, spec)
     details, warnings = describe_task(spec, grant := grant or status.grant), find_risks(spec, policy)
     details["What is sent"]["Your status"] = describe_status_sharing(policy)
     offer, planned_rounds = view.inbox.offers.get(spec.digest), approval.count_planned_rounds(spec)
@@ -103,20 +137,28 @@ def review_task(
             message = f"You accept the author's {accepted}. Crafted weights can copy records into an update."
             warnings.append(Risk("outside_weights", message))
         warnings += find_reliance_risks(grant)
-        if spec.privacy is not None and policy.get_dataset(grant.dataset).privacy_waived:
-            message = (
-                f"Differential privacy is waived for {grant.dataset}. Your limits on ε do not apply, "
-                "and this task's ε does not cover what other tasks reveal about the same patients."
-            )
-            warnings.append(Risk("waived_dataset", message))
+        if folder := hospital.settings.find_datasets().get(dataset):
+            size = DatasetSize.measure(hospital.open_records(folder))
+            if reasons := "; ".join(size.list_shortfalls(policy, spec, grant.uses)):
+                warnings.append(
+                    Risk("too_few_records", f"Your site will refuse work on {dataset}: {reasons}.")
+                )
+    if is_waived := policy.get_dataset(dataset).privacy_waived:
+        effect = (
+            "Whoever approves this task lets it use these records without any guarantee."
+            if spec.privacy is None
+            else "Your limits on ε do not apply, and this task's ε does not cover what other tasks reveal "
+            "about the same patients."
+        )
+        warnings.append(Risk("waived_dataset", f"Differential privacy is waived for {dataset}. {effect}"))
     asked: Sequence[GrantedUse] = ["statistics"] if status.is_feasibility else approval.DEFAULT_USES
     uses, retraining = grant.uses if grant else asked, None
-    if spec.privacy is not None and not policy.get_dataset(dataset).privacy_waived:
+    if spec.privacy is not None and not is_waived:
         state, facts = hospital.settings.state_folder, details["The approval" if grant else "What is sent"]
         outlook = predict_budget(state, policy, spec, uses, dataset, read_patients().named)
         facts |= outlook.to_facts()
         warnings, retraining = warnings + outlook.list_risks(), outlook.retraining
-    summary = TaskSummary(spec, hospital.settings.network, policy, uses, grant)
+    summary = TaskSummary(spec, hospital.settings.network, policy, uses, grant, status.task)
     return OfferReview(
         **dict(status),
         summary=summary.to_facts(),
@@ -124,11 +166,32 @@ def review_task(
         terms=list(offer.terms.describe()) if offer and offer.terms else [],
         default_dataset=name_dataset(hospital, spec),
         planned_rounds=planned_rounds,
-        noise_peers=sorted(policy.peers.keys() - {policy.site}) if spec.shares_noise else [],
+        noise_peers=sorted({*policy.peers, *(status.grant.relies_on if status.grant else ())} - {policy.site})
+        if spec.shares_noise
+        else [],
         has_base_model=spec.base_model.source.kind != "none",
         warnings=warnings,
         retraining=retraining,
+        is_waived=is_waived,
+        changes=describe_changes(status.grant, grant) if status.grant and grant else {},
+        decision_digest=approval.hash_decision(policy, spec.digest),
     )
+
+
+def add_decision_record(review: OfferReview, store: "ApiStore") -> OfferReview:
+    """Add who made the current decision, and the terms that it accepted. An edit of the policy has no row."""
+    if review.grant is None and review.state != "refused":
+        return review
+    action = APPROVAL_ACTION if review.grant else REFUSAL_ACTION
+    if (event := store.find_last_done(action.format(digest=review.spec_digest))) is None:
+        return review
+    detail = json.loads(event.detail or "{}")
+    if review.grant and not review.grant.model_dump(mode="json").items() <= detail.items():
+        return review
+    decided = DecisionRecord(
+        principal=event.principal, role=event.role, time_unix_s=event.time_unix_s, audit_row=event.number
+    )
+    return review.model_copy(update={"decided": decided, "terms": review.terms or detail.get("terms", [])})
 
 
 def forecast(

@@ -1,4 +1,4 @@
-"""The five sentences with which the review of a task opens, in the console, by REST and in a terminal."""
+"""The five answers with which the review of a task opens, in the console, by REST and in a terminal."""
 
 import math
 from collections.abc import Collection
@@ -11,6 +11,9 @@ from contracts.task.base_model import NoSource
 from tier_local.site.policy.schema import ROUND_USES, Dataset, Grant, Policy, find_privacy_gap
 from tier_local.site.policy.task_review import Facts
 
+_WEAK_PERCENT = 95
+"""Above this, the worst case leaves an attacker practically certain."""
+
 
 @dataclass(frozen=True)
 class TaskSummary:
@@ -22,6 +25,7 @@ class TaskSummary:
         policy: The hospital's policy.
         uses: The uses that are granted, or else asked for.
         grant: The planned or the current approval, if any.
+        number: The task's number in the consortium, if the network has told it.
     """
 
     spec: TaskSpec
@@ -29,17 +33,30 @@ class TaskSummary:
     policy: Policy
     uses: Collection[GrantedUse]
     grant: Grant | None
+    number: int | None = None
 
     def to_facts(self) -> Facts:
-        """Return one sentence for each of the five questions."""
+        """Return a short answer to each of the five questions."""
         return {
-            "Who asks": f"Your network, {self.network}, asks on behalf of its consortium, but this site "
-            "cannot verify who wrote the request or that the consortium's council signed it.",
+            "Who asks": self._describe_origin(),
             "For what": self._describe_purpose(),
             "Which data": self._describe_data(),
             "What leaves, and to whom": self._describe_egress(),
             "How well patients are protected": self._describe_protection(),
         }
+
+    def _describe_origin(self) -> str:
+        request = (
+            f"the request {self.spec.name}"
+            if self.number is None
+            else f"its task {self.number}, {self.spec.name}"
+        )
+        return (
+            f"The consortium that your network, {self.network}, belongs to asks {self.policy.site} to take "
+            f"part in {request}. The consortium's council answers for the request, and your network only "
+            "passes it on. This site cannot verify who wrote it or that the council signed it, so compare "
+            "its digest with the council's."
+        )
 
     def _describe_purpose(self) -> str:
         spec, source = self.spec, self.spec.base_model.source
@@ -79,15 +96,15 @@ class TaskSummary:
         network = "your network's server"
         if "train" in self.uses and spec.training.workflow != "fedavg":
             network = "your network's other hospitals and its server"
-        later = "the hub, the other networks and auditors"
+        later = "the consortium's hub, its other networks and auditors"
         if self.policy.destinations:
             later += f" (or to {' or '.join(self.policy.destinations)}, which your policy permits)"
         noise = "with added noise" if privacy else "without noise"
         listed = ", and ".join(filter(None, (", ".join(results[:-1]), results[-1])))
         return (
-            f"Your records stay here, but your site sends, {noise}, {listed} to {network}, which adds any "
-            f"other hospitals' results and passes them on to {later}, who see your own if yours is the only "
-            "hospital."
+            f"Your records stay here. Your site sends, {noise}, {listed}. These go to {network} "
+            f"({self.network}), and are combined with any other hospitals' results. The combined results "
+            f"go to {later}. If yours is the only hospital, they see your own."
         )
 
     def _describe_protection(self) -> str:
@@ -107,23 +124,26 @@ class TaskSummary:
         # The best test between two neighbouring data sets, at even odds (arXiv:1311.0776). Rounded up.
         odds = math.exp(privacy.epsilon)
         percent = math.ceil(10_000 * (odds + privacy.delta) / (odds + 1)) / 100
-        sentence = (
-            f"With this task's noise (differential privacy, ε = {privacy.epsilon:g}), an attacker who knows "
-            f"all other records guesses right at most {percent:g}% of the time whether one {privacy.unit} "
-            "was included, where 50% is a coin toss"
-        )
-        limits = []
+        sentences = [
+            f"Noise limits what the results reveal about any one {privacy.unit} (differential privacy, with "
+            f"ε = {privacy.epsilon:g}; a smaller ε protects better).",
+            "The guarantee is for the worst case, an attacker who already knows all other records. Even that "
+            f"attacker guesses right at most {percent:g}% of the time whether one {privacy.unit} was "
+            "included, where 50% is a coin toss.",
+        ]
+        if percent > _WEAK_PERCENT:
+            sentences.append("At this ε, the guarantee alone does not show that the results are anonymous.")
         if privacy.unit == "record":
-            limits.append("a patient with several records is protected less")
+            sentences.append("A patient with several records is protected less.")
         if spec.plugin is not None:
-            limits.append("this holds only if the plugin treats each patient alone")
+            sentences.append("This holds only if the plugin treats each patient alone.")
         if grant is not None and grant.relies_on:
-            limits.append(f"it relies on the noise of {' and '.join(grant.relies_on)}")
+            sentences.append(f"It relies on the noise of {' and '.join(grant.relies_on)}.")
         if find_privacy_gap(self.policy.privacy, Dataset(one_row_per_person=True), spec):
-            limits.append(f"that is weaker than your policy requires, and {waiver} the requirement")
+            sentences.append(f"That is weaker than your policy requires, and {waiver} the requirement.")
         elif is_waived:
-            limits.append(
-                "other tasks may reveal more, because you have waived that protection for this data"
+            sentences.append(
+                "Other tasks may reveal more, because you have waived that protection for this data."
             )
-        advice = "to see what known attacks achieve on your data, ask your operator for a leakage audit"
-        return "; ".join([sentence, *limits, advice]) + "."
+        advice = "To see what known attacks achieve on your data, ask your operator for a leakage audit."
+        return " ".join([*sentences, advice])

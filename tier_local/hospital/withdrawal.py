@@ -1,4 +1,4 @@
-"""Withdrawals of consent: which records they cover, and which rounds have used those."""
+"""Withdrawals of consent: which records they cover, which rounds have used those, and what is erased."""
 
 import time
 from collections.abc import Sequence
@@ -7,10 +7,13 @@ from itertools import chain
 
 from pydantic import BaseModel
 
-from collegium.common.cli.output import bad_input
+from collegium.common.cli.output import CommandError, bad_input
 from collegium.common.machine.errors import MachineStateError
+from collegium.common.machine.operations.commands import delete_abandoned_files
 from contracts.api.withdrawals import WithdrawalNotice
 from contracts.job import JobKind
+from tier_local.hospital import own_models
+from tier_local.hospital.erasure import erase_withdrawn
 from tier_local.hospital.hospital import Hospital
 from tier_local.learning.data.patient_ids import parse_patient
 from tier_local.learning.data.records import HELDOUT_FILE, TRAINING_FILE, InvalidRecordError, Record
@@ -38,7 +41,9 @@ class WithdrawalReport(BaseModel):
     `patients_not_found` counts the patients of whom the site knows no record. Their future ones are excluded.
     `records_by_dataset` shows a data set that uses other identifiers as 0. `blocked_datasets` name no
     patients, so the site stops using them until they are registered with a patient column.
-    `personalized_tasks` are those for which the hospital built models of its own with the records.
+    `personalized_tasks` are those whose own models the hospital built with the records. These are erased.
+    `records_erased` also counts earlier withdrawals that were still stored. `unerased_datasets` hold some of
+    the records outside the site's folder, where the hospital must erase them itself.
     """
 
     records: int
@@ -49,6 +54,8 @@ class WithdrawalReport(BaseModel):
     records_by_dataset: dict[str, int]
     blocked_datasets: list[str]
     is_withdrawn: bool
+    records_erased: int = 0
+    unerased_datasets: list[str]
     rounds: list[RoundUse]
     personalized_tasks: list[str]
     notices: list[WithdrawalNotice]
@@ -64,7 +71,7 @@ def withdraw(
     dry_run: bool,
     dataset: str | None = None,
 ) -> WithdrawalReport:
-    """Exclude records from all future training and voting, and find the rounds that used them.
+    """Erase records and the hospital's own models of them, exclude them for good, and find their rounds.
 
     Args:
         hospital: The hospital.
@@ -72,19 +79,52 @@ def withdraw(
         lines: Records by their line number in `train.jsonl`, from 1.
         heldout_lines: Likewise for `heldout.jsonl`.
         patients: Identifiers of patients whose past, present and future records are withdrawn.
-        dry_run: Only find the rounds.
+        dry_run: Only report what would happen.
         dataset: The data set to which the line numbers refer, if there are several. A withdrawal applies
             to all.
     """
-    selected = [*records, *_read_lines(hospital, dataset, TRAINING_FILE, lines)]
-    selected += _read_lines(hospital, dataset, HELDOUT_FILE, heldout_lines)
-    if not (selected or patients):
+    if not (records or lines or heldout_lines or patients):
         raise bad_input("select a patient, or a record by its content or its line number")
     for number, identifier in enumerate(patients, 1):
         try:
             parse_patient(identifier)
         except InvalidRecordError as error:
             raise bad_input(f"entry {number} of the patients: {error}") from None
+    with hospital.lock_records(), own_models.lock_results(hospital):
+        selected = [*records, *_read_lines(hospital, dataset, TRAINING_FILE, lines)]
+        selected += _read_lines(hospital, dataset, HELDOUT_FILE, heldout_lines)
+        report = _withdraw(hospital, selected, patients, dry_run=dry_run)
+        if dry_run:
+            return report
+        try:
+            # Whoever selects records by line may go on with further numbers from the same file.
+            erased = _erase(
+                hospital, report.personalized_tasks, keeps_line_numbers=bool(lines or heldout_lines)
+            )
+        except OSError as error:
+            raise CommandError(
+                f"the site no longer uses these records, but could not erase them ({error}); fix that, and "
+                "repeat the withdrawal",
+                code="not_erased",
+            ) from error
+    return report.model_copy(update={"records_erased": erased})
+
+
+def _erase(hospital: Hospital, personalized_tasks: Sequence[str], *, keeps_line_numbers: bool) -> int:
+    """Erase the records last: while they are stored, a repeated withdrawal finds their models again."""
+    delete_checkpoints(hospital.settings.state_folder)
+    delete_abandoned_files(hospital.file)
+    for digest in personalized_tasks:
+        own_models.erase_own_models(hospital, digest)
+    datasets = hospital.settings.find_datasets() if hospital.has_own_data_folder() else {}
+    return sum(
+        erase_withdrawn(hospital, *each, keeps_line_numbers=keeps_line_numbers) for each in datasets.items()
+    )
+
+
+def _withdraw(
+    hospital: Hospital, selected: Sequence[Record], patients: Sequence[str], *, dry_run: bool
+) -> WithdrawalReport:
     datasets = {
         name: list(hospital.open_records(folder).read_all())
         for name, folder in hospital.settings.find_datasets().items()
@@ -116,13 +156,20 @@ def withdraw(
         emptied = ledger.find_emptied_patients(selected, datasets.values(), hashes)
         # Their known records stay withdrawn even if a later export uses other identifiers.
         hashes.update(*by_patient.values(), *map(ledger.find_patient_records, emptied))
+        uses, is_own = ledger.find_uses(hashes), hospital.has_own_data_folder()
+        # Models from after an erasure have none of its records, so a repeated list leaves them alone.
+        erased_before = ledger.withdrawn_hashes().difference(*(stored.values() if is_own else ()))
+        personalized = {
+            use.round_info.task_digest
+            for use in uses
+            if use.round_info.use == "personalize"
+            and use.hashes - erased_before
+            and own_models.has_results(hospital, use.round_info.task_digest)
+        }
         if not dry_run:
             ledger.withdraw(hashes | emptied, int(time.time()))
             ledger.withdraw_patients(by_patient, int(time.time()))
             ledger.recall(present, int(time.time()))
-        uses = ledger.find_uses(hashes)
-    if not dry_run:
-        delete_checkpoints(hospital.settings.state_folder)
     return WithdrawalReport(
         records=len(hashes),
         records_not_found=len(not_found),
@@ -132,14 +179,13 @@ def withdraw(
         records_by_dataset={name: len(each & hashes) for name, each in stored.items()},
         blocked_datasets=unnamed if patients else [],
         is_withdrawn=not dry_run,
+        unerased_datasets=[] if is_own else [name for name, each in stored.items() if each & hashes],
         rounds=[
             RoundUse(**asdict(use.round_info), records=len(use.hashes), time_unix_s=use.time_unix_s)
             for use in uses
             if use.round_info.use != "personalize"
         ],
-        personalized_tasks=sorted(
-            {use.round_info.task_digest for use in uses if use.round_info.use == "personalize"}
-        ),
+        personalized_tasks=sorted(personalized),
         notices=[
             WithdrawalNotice(
                 task_digest=use.round_info.task_digest,

@@ -122,8 +122,8 @@ class _Handlers:
             case Validate():
                 return self._validate(request)
             case Deliver():
-                permit, approved = self.permit, self.permit.read_policy().grants
-                store_final_model(permit.site.state_folder, permit.spec, request, permit, approved)
+                (permit := self.permit).read_policy()
+                store_final_model(permit.site.state_folder, permit.spec, request, permit)
                 permit.checkpoints.delete_task()
                 return results.ModelReceipt()
             case Aggregate():

@@ -31,6 +31,7 @@ from tier_local.learning.data.records import (
 from tier_local.learning.data.rejected import RejectedCounts
 from tier_local.learning.kinds.base import AnyKind, EncodedDataset
 from tier_local.learning.training.task_model import AnyExample
+from tier_local.site.erased import ErasedRecords
 from tier_local.site.policy import consent
 from tier_local.site.policy.budgets import count_task_steps
 from tier_local.site.scope import RequestScope
@@ -154,6 +155,11 @@ class InventoryPermit:
         for name in names:
             with suppress(InvalidInputError):
                 yield from read_json_lines(self._folder / name)
+
+    def read_files(self) -> dict[str, list[bytes]]:
+        """Return every line of each file that exists, exactly as it is stored."""
+        files = filter(Path.exists, map(self._folder.joinpath, RECORD_FILES))
+        return {file.name: file.read_bytes().splitlines(keepends=True) for file in files}
 
     def read_all(self) -> Iterator[Record]:
         """Yield all readable records. A missing or damaged file must not prevent a withdrawal."""
@@ -341,16 +347,19 @@ class RecordStore:
             return sha256_digest(record.identity.encode()), record.patient
 
         known, privacy = set(map(identify, usable)), self._scope.spec.privacy
+        counts_unnamed = privacy is None or privacy.unit == "record"
         others = [
             each
             for file in filter(Path.exists, map(self._site.data_folder.joinpath, RECORD_FILES))
             for each in read_records_lazily(file)
-            if identify(each) not in known and (each.patient or privacy is None or privacy.unit == "record")
+            if identify(each) not in known and (each.patient or counts_unnamed)
         ]
         with consent.open_ledger(self._site.state_folder) as ledger:
             unusable = ledger.without_withdrawn(others)
         kept = set(map(id, unusable))
         withdrawn = [each for each in others if id(each) not in kept]
+        erased = ErasedRecords.read(self._site.data_folder).to_records()
+        withdrawn += [each for each in erased if each.patient or counts_unnamed]
         return Excluded(RejectedCounts.read(self._site.data_folder), withdrawn, unusable)
 
     def _validates_only(self) -> bool:

@@ -1,4 +1,4 @@
-"""The five sentences of a review say what is true of each task, and nothing that is not."""
+"""The five answers of a review say what is true of each task, and nothing that is not."""
 
 import json
 from typing import Any
@@ -26,7 +26,7 @@ def summarize(spec: TaskSpec, *uses: str, is_waived: bool = False, **choices: An
 
 
 @pytest.mark.parametrize("kind", BUILTIN_TAGS)
-def test_every_kind_gets_five_sentences_without_raw_data_structures(kind: str) -> None:
+def test_every_kind_gets_five_answers_without_raw_data_structures(kind: str) -> None:
     if BUILTIN_TAGS[kind].generates_text:
         spec = task_spec() if kind == "choices" else task_spec(data={"kind": kind, "max_tokens": 96})
     else:
@@ -58,10 +58,15 @@ def test_protection_is_claimed_only_with_noise_and_with_its_limits() -> None:
     private = make_private(CHAT, unit="patient", epsilon=1)
     plain = summarize(private)[4]
     assert "73.11%" in plain
+    assert "worst case" in plain
+    assert ["anonymous" in each for each in (plain, summarize(make_private(CHAT, epsilon=8))[4])] == [
+        False,
+        True,
+    ]
     for limited in (summarize(private, is_waived=True), summarize(private, relies_on=["east"])):
-        assert set(limited[4].split("; ")) > set(plain.split("; "))
+        assert set(limited[4].split(". ")) > set(plain.split(". "))
     for unit, epsilon in (("record", 1), ("patient", 20)):
-        assert summarize(make_private(CHAT, unit=unit, epsilon=epsilon))[4].count(";") > plain.count(";")
+        assert summarize(make_private(CHAT, unit=unit, epsilon=epsilon))[4].count(". ") > plain.count(". ")
 
 
 def test_the_review_names_the_accuracy_of_votes_and_who_sees_the_status() -> None:
@@ -76,4 +81,4 @@ def test_the_review_names_the_accuracy_of_votes_and_who_sees_the_status() -> Non
 def test_what_leaves_names_its_recipients_briefly() -> None:
     sentence = summarize(make_private(CHAT))[3]
     assert all(recipient in sentence for recipient in ("server", "hub", "networks", "auditors"))
-    assert len(sentence.split()) < 60
+    assert max(len(each.split()) for each in sentence.split(". ")) < 30

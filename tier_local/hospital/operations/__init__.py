@@ -2,6 +2,6 @@
 
 from collegium.common.machine.operations import tokens
 from collegium.common.machine.operations.declaration import collect_operations
-from tier_local.hospital.operations import datasets, models, site, tasks
+from tier_local.hospital.operations import datasets, models, site, tasks, withdrawals
 
-OPERATIONS = collect_operations(site, tasks, datasets, models, tokens)
+OPERATIONS = collect_operations(site, tasks, datasets, withdrawals, models, tokens)

@@ -1,13 +1,12 @@
-"""Operations on a hospital's records: data sets, waivers of differential privacy, and withdrawals."""
+"""Operations on a hospital's records: data sets, and waivers of differential privacy."""
 
-import json
-import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
 
-from pydantic import Field, PlainValidator, StrictBool
+from pydantic import Field
 
 from collegium.common.cli.output import bad_input, print_status
 from collegium.common.machine.api.tokens import Scope
@@ -22,34 +21,82 @@ from collegium.common.machine.operations.declaration import (
     Operation,
     Upload,
 )
-from collegium.common.system.text_file import read_text
 from collegium.common.web.errors import NotAllowedError
-from contracts.api.base import ListPage, StrictInteger
+from contracts.api.base import ListPage
 from contracts.digests import Digest
+from contracts.sanitize import sanitize_text
 from contracts.task import TaskSpec
-from tier_local.hospital import registration, withdrawal
+from tier_local.hospital import registration, uploads
+from tier_local.hospital.dataset_fit import DatasetReport
 from tier_local.hospital.datasets import Registration, Waiver
 from tier_local.hospital.hospital import Hospital
 from tier_local.hospital.operations.inputs import MappingText, OptionalTask, SpecFile, TaskDigest, choose_task
-from tier_local.hospital.registration import DatasetSummary
-from tier_local.hospital.withdrawal import WithdrawalReport
+from tier_local.hospital.registration import DatasetSummary, UploadPreview
+from tier_local.hospital.uploads import ColumnChoices
 from tier_local.learning.data.mapping import SiteMapping
-from tier_local.learning.data.records import InvalidRecordError, Record, parse_record, read_records_by_line
-from tier_local.messages import JOB_KIND_LABELS
 from tier_local.site.policy.description import summarize_protection
 from tier_local.site.policy.schema import Dataset, DatasetName
 
-_MAX_OPT_OUT_BYTES = 256 << 20
-
 NamedDataset = Annotated[DatasetName, InUrl("The name of a data set.")]
-LineNumbers = Sequence[Annotated[StrictInteger, Field(ge=1)]]
+DataFile = Annotated[
+    IncomingFile,
+    Upload("JSON, CSV, Excel, Parquet, Arrow or zipped images. For a command, also a folder or a .sql file."),
+]
+UploadName = Annotated[
+    str | None,
+    Field(pattern=r"^[^/\x00-\x1f]*[^/\x00-\x1f.]$", max_length=255, examples=["stays.csv"]),
+    InUrl("Your name for the file, which messages and the report then use.", has_option=False),
+]
+
+
+@dataclass(frozen=True)
+class UploadChoices:
+    """How a file is read, and what its registration means for earlier decisions."""
+
+    one_row_per_person: Annotated[bool, InUrl("Declare that no person has several records.")] = False
+    refresh: Annotated[bool, InUrl("Extend the data set's waiver and approvals to this later export.")] = (
+        False
+    )
+    revoke_others: Annotated[bool, InUrl("End the data set's waiver, and its other tasks' approvals.")] = (
+        False
+    )
+    column: Annotated[
+        list[str] | None,
+        Field(examples=[["prompt=Question"]]),
+        InUrl("Assign a column, as ROLE=NAME. Repeatable."),
+    ] = None
+    mapping: MappingText = ""
+    file_name: UploadName = None
+
+    def to_registration(self, caller: Caller, dataset: str | None) -> Registration:
+        """Return the choices about the data set, if the caller may make them."""
+        may_replace = caller.has_scope(Scope.POLICY)
+        if (self.one_row_per_person or self.refresh) and not may_replace:
+            # One row per person admits tasks whose ε holds only per record.
+            raise NotAllowedError("one_row_per_person and refresh need the scope policy")
+        return Registration(dataset, self.one_row_per_person, self.revoke_others, self.refresh, may_replace)
+
+
+def _save(file: IncomingFile, name: str | None) -> Path:
+    """Store a caller's file, under the name that a request gives it."""
+    if name is not None and name.lower().endswith(".sql"):
+        raise bad_input(f"{name} is a query, which only a command on the machine can run; upload its result")
+    saved = file.save()
+    if name is None:
+        return saved
+    # Other systems limit a name's characters, and not its bytes.
+    return saved.rename(saved.with_name(name.encode()[-255:].decode(errors="ignore")))
 
 
 def _format_datasets(result: ListPage[DatasetSummary]) -> str:
     lines = []
     for each in result.items:
         declared = Dataset(one_row_per_person=each.one_row_per_person, privacy_waived=each.privacy_waived)
-        size = f"{each.records} records of {each.patients or 'unnamed'} patients"
+        size = (
+            f"{each.records} records of {each.patients or 'unnamed'} patients"
+            if each.records
+            else "no records"
+        )
         lines += [
             f"{each.name}: {size}; {summarize_protection(declared)}",
             *(f"  {task}" for task in each.tasks),
@@ -61,7 +108,7 @@ def _format_datasets(result: ListPage[DatasetSummary]) -> str:
     route="GET /v1/datasets", command="dataset", scope=Scope.READ, for_reviewers=True, output=_format_datasets
 )
 def list_datasets(hospital: Hospital, caller: Caller) -> ListPage[DatasetSummary]:
-    """List the registered data sets, their protection, and the approved tasks that use each."""
+    """List the data sets, their protection, and the approved tasks that use each."""
     return caller.paging.by_position(registration.list_datasets(hospital))
 
 
@@ -86,6 +133,8 @@ def format_report(result: Mapping[str, Any]) -> str:
     from tier_local.learning.tasks.check_report import format_check_report
 
     lines = [format_check_report(result)]
+    if withdrawn := result["withdrawn"]:
+        lines.append(f"{withdrawn} further records are left out, because their consent was withdrawn.")
     if "dataset" in result:
         lines.append(f"Registered as the data set {result['dataset']}.")
         lines += (f"Revoked: {each}." for each in result["revoked"])
@@ -108,53 +157,76 @@ def upload_dataset(
     hospital: Hospital,
     caller: Caller,
     digest: TaskDigest,
-    file: Annotated[
-        IncomingFile,
-        Upload(
-            "JSON, CSV, Excel, Parquet, Arrow or zipped images. For a command, also a folder or a .sql file."
-        ),
-    ],
+    file: DataFile,
+    choices: UploadChoices,
     register: Annotated[bool, InUrl("Replace the records of the task's data set.")] = False,
     dataset: Annotated[
         DatasetName | None, LocalOnly("That data set. Default: the one that the task is approved for.")
     ] = None,
-    one_row_per_person: Annotated[bool, InUrl("Declare that no person has several records.")] = False,
-    refresh: Annotated[
-        bool, InUrl("Extend the data set's waiver and approvals to this later export.")
-    ] = False,
-    revoke_others: Annotated[
-        bool, InUrl("End the data set's waiver, and its other tasks' approvals.")
-    ] = False,
-    column: Annotated[
-        list[str] | None,
-        Field(examples=[["prompt=Question"]]),
-        InUrl("Assign a column, as ROLE=NAME. Repeatable."),
-    ] = None,
-    mapping: MappingText = "",
     spec: TaskSpec | None = None,
 ) -> Deferred[Mapping[str, Any]]:
     """Check a data file against a task, and optionally register it as the task's data set.
 
-    If a command names only the data set, the task is the only one that is approved for it, or else the one
-    that its records were registered for.
+    Withdrawn patients are left out. If a command names only the data set, the task is the only one that is
+    approved for it, or else the one that its records were registered for.
 
     A request needs the scope `policy` to refresh, to declare one row per person, or to replace records with
     other ones.
     """
-    may_replace = caller.has_scope(Scope.POLICY)
-    if (one_row_per_person or refresh) and not may_replace:
-        # One row per person admits tasks whose ε holds only per record.
-        raise NotAllowedError("one_row_per_person and refresh need the scope policy")
-    if (one_row_per_person or refresh or revoke_others) and not register:
+    declared = choices.to_registration(caller, dataset)
+    if (declared.one_row_per_person or declared.refresh or declared.revoke_others) and not register:
         raise bad_input("declaring one row per person, refreshing and revoking others all need `register`")
-    spec, choices = spec or hospital.find_approved(digest), None
+    spec = spec or hospital.find_approved(digest)
     if register:
-        choices = Registration(dataset, one_row_per_person, revoke_others, refresh, may_replace)
-        registration.require_registrable(hospital, spec, choices)
-    check = partial(
-        registration.check_dataset, hospital, register=choices, mapping=SiteMapping.parse(mapping)
+        registration.require_registrable(hospital, spec, declared)
+    mapping = SiteMapping.parse(choices.mapping)
+    check = partial(registration.check_dataset, register=declared if register else None, mapping=mapping)
+    return Deferred(partial(check, hospital, spec, _save(file, choices.file_name), choices.column or ()))
+
+
+@Operation(route="POST /v1/tasks/{digest}/dataset-preview", command=None, scope=Scope.OPERATE)
+def preview_dataset(
+    hospital: Hospital, caller: Caller, digest: TaskDigest, file: DataFile, choices: UploadChoices
+) -> Deferred[UploadPreview]:
+    """Show what registering a file would do, or why it would fail. Nothing is kept."""
+    spec, declared = hospital.find_approved(digest), choices.to_registration(caller, None)
+    preview = partial(
+        registration.preview_dataset, register=declared, mapping=SiteMapping.parse(choices.mapping)
     )
-    return Deferred(partial(check, spec, file.save(), column or ()))
+    return Deferred(partial(preview, hospital, spec, _save(file, choices.file_name), choices.column or ()))
+
+
+@Operation(route="POST /v1/tasks/{digest}/dataset-columns", command=None, scope=Scope.OPERATE)
+def list_columns(
+    hospital: Hospital, digest: TaskDigest, file: DataFile, file_name: UploadName = None
+) -> ColumnChoices:
+    """List the columns that a task reads, and those of a file, to write a mapping. Nothing is kept."""
+    # No job, whose result would be stored: without a header, the names are a patient's values.
+    return uploads.list_columns(hospital.find_approved(digest).data, _save(file, file_name))
+
+
+def _format_dataset_report(result: DatasetReport) -> str:
+    lines = [
+        f"{', '.join(result.files)}: {result.usable} usable records, and {result.withdrawn} withdrawn ones",
+        *(f"  {each.records} rejected: {each.reason} ({', '.join(each.first)})" for each in result.rejected),
+        *(f"warning: {each}" for each in result.warnings),
+        *(
+            f"warning: {count} seem to contain an identifier: {kind}"
+            for kind, count in result.identifiers.items()
+        ),
+    ]
+    return sanitize_text("\n".join(lines))
+
+
+@Operation(
+    route="GET /v1/datasets/{name}/report",
+    command="dataset --report NAME",
+    scope=Scope.READ,
+    output=_format_dataset_report,
+)
+def get_dataset_report(hospital: Hospital, name: NamedDataset) -> DatasetReport:
+    """Show again which rows were left out when a data set was registered, and why."""
+    return registration.read_report(hospital, name)
 
 
 @Operation(
@@ -218,95 +290,3 @@ def waive_privacy(
 def revoke_waiver(hospital: Hospital, name: NamedDataset) -> None:
     """Require differential privacy for a data set again. Work without it stops, even within a round."""
     hospital.get_protection(name).revoke_waiver()
-
-
-def _read_patients(file: Path) -> list[str]:
-    return [line for line in read_text(file, _MAX_OPT_OUT_BYTES).splitlines() if line.strip()]
-
-
-def _read_records(file: Path) -> list[Record]:
-    return list(read_records_by_line(file).values())
-
-
-def _parse_json_record(value: object) -> Record:
-    try:
-        return parse_record(json.dumps(value).encode())
-    except InvalidRecordError as error:
-        raise ValueError(str(error)) from None
-
-
-def _describe_withdrawal(withdrawal: WithdrawalReport) -> Iterator[str]:
-    outcome = (
-        "this site no longer trains or votes on them" if withdrawal.is_withdrawn else "nothing was changed"
-    )
-    yield f"{withdrawal.records} records; {outcome}."
-    if withdrawal.patients:
-        yield f"The withdrawal covers all records of {withdrawal.patients} patients, including future ones."
-    if len(counts := withdrawal.records_by_dataset) > 1:
-        yield "By data set: " + ", ".join(f"{name} {count}" for name, count in counts.items())
-    for name in withdrawal.blocked_datasets:
-        yield f"Warning: {name} names no patients. After a withdrawal, no task can use it until it does."
-    if withdrawal.patients_not_found:
-        yield f"Warning: the site knows no record of {withdrawal.patients_not_found} of the patients."
-    if withdrawal.records_not_found:
-        yield f"Warning: {withdrawal.records_not_found} of them match none of the site's current records."
-    for each in withdrawal.rounds:
-        day = time.strftime("%Y-%m-%d", time.gmtime(each.time_unix_s))
-        work = JOB_KIND_LABELS.get(each.use, each.use)
-        yield f"  {day}  {each.task_name}, round {each.round}: {each.records} for {work}"
-    if withdrawal.rounds:
-        yield "A round counts every record that it could have sampled. Aborted rounds are not numbered."
-    for task in withdrawal.personalized_tasks:
-        yield f"Your own models for {task} used them; `collegium hospital personalize` replaces those."
-    if unused := withdrawal.records_never_used:
-        yield f"{unused} were not used in any round. Records are matched by their exact text."
-    if withdrawal.notices:
-        yield "Ask your network to run this; it contains no personal data:"
-        for notice in withdrawal.notices:
-            first_use = f"--task {notice.task_digest} --round {notice.parent_digest}"
-            yield f"  collegium node withdraw {first_use} --records {notice.records}"
-    else:
-        yield "None was trained on, so there is nothing to tell your network."
-
-
-@Operation(
-    route="POST /v1/withdrawals",
-    command="withdraw",
-    scope=Scope.OPERATE,
-    audit="withdraw records",
-    audit_result=lambda withdrawal: withdrawal.model_dump(include={"records", "patients", "is_withdrawn"}),
-    output=lambda result: "\n".join(_describe_withdrawal(result)),
-)
-def withdraw_records(
-    hospital: Hospital,
-    patients: Annotated[
-        Sequence[Annotated[str, Field(pattern=r"\S", max_length=500)]],
-        InBody("Patients' identifiers. A file has one per line.", read=_read_patients, is_personal=True),
-    ] = (),
-    records: Annotated[
-        Sequence[
-            Annotated[Record, PlainValidator(_parse_json_record, json_schema_input_type=dict[str, Any])]
-        ],
-        Field(examples=[[{"text": "A cough", "label": "J"}]]),
-        InBody("Records, as in train.jsonl. A file has one per line.", read=_read_records, is_personal=True),
-    ] = (),
-    lines: Annotated[
-        LineNumbers, InBody("Line numbers in train.jsonl, not in your own file. Repeatable.", flag="--line")
-    ] = (),
-    heldout_lines: Annotated[
-        LineNumbers, InBody("Line numbers in heldout.jsonl. Repeatable.", flag="--heldout-line")
-    ] = (),
-    dataset: Annotated[
-        DatasetName | None, InBody("The data set to which line numbers refer, if there are several.")
-    ] = None,
-    dry_run: Annotated[
-        StrictBool, Field(examples=[True]), InBody("Only list the rounds that used them.")
-    ] = False,
-) -> WithdrawalReport:
-    """Exclude records from all future training and voting, and list the rounds that used them.
-
-    This cannot be undone.
-    """
-    return withdrawal.withdraw(
-        hospital, records, lines, heldout_lines, patients, dry_run=dry_run, dataset=dataset
-    )

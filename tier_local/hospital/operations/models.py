@@ -26,7 +26,7 @@ from tier_local.common.files import DEFAULT_CACHE, USER_CACHE, mmap_file
 from tier_local.hospital import own_models
 from tier_local.hospital.hospital import Hospital
 from tier_local.hospital.operations.inputs import MappingText, TaskDigest, choose_task
-from tier_local.hospital.own_models import FinalModel
+from tier_local.hospital.own_models import ExportedModel, FinalModel
 from tier_local.learning.data.mapping import SiteMapping
 from tier_local.learning.evaluation.calibration import Calibration
 from tier_local.learning.evaluation.results import Evaluation
@@ -36,6 +36,7 @@ IMPORT_FOLDER = "import"
 """The folder, next to `hospital.toml`, from which the API takes base models that cannot be downloaded."""
 
 ModelName = Literal["personalized", "shared", "alone"]
+ExportName = Literal["consortium", ModelName]
 OwnModel = Annotated[
     ModelName | None,
     InUrl("The hospital's model: personalized, shared or alone. Default: the one that `personalize` chose."),
@@ -50,12 +51,6 @@ class CachedModel(BaseModel):
 
     digest: str
     folder: Path | None
-
-
-class ExportedModel(BaseModel):
-    """The model that was exported, by the name with which to download it."""
-
-    adapter: str
 
 
 class RecalibrationResult(BaseModel):
@@ -125,7 +120,7 @@ def cache_model(
     route="GET /v1/tasks/{digest}/model",
     command="model DIGEST",
     scope=Scope.READ,
-    output="the model {result.digest} has arrived; compare its digest with the chain's",
+    output="the model {result.digest} has arrived; compare its digest with the chain's\n{result.protection}",
 )
 def get_final_model(hospital: Hospital, digest: TaskDigest) -> FinalModel:
     """Show the digest of the final model that the network delivered. It is not found until it has arrived."""
@@ -247,10 +242,8 @@ def recalibrate_run(
     return RecalibrationResult(calibration=fitted)
 
 
-def _export(
-    hospital: Hospital, digest: str, adapter: str | None, merged: bool, progress: Callable[[str], None]
-) -> ExportedModel:
-    return ExportedModel(adapter=own_models.export_model(hospital, digest, adapter, progress, merged=merged))
+def _format_export(result: ExportedModel, hospital: Hospital, digest: str) -> str:
+    return f"wrote {own_models.get_export_file(hospital, digest, result.adapter)}\n{result.protection}"
 
 
 @Operation(
@@ -258,22 +251,35 @@ def _export(
     command="model DIGEST --export",
     scope=Scope.POLICY,
     audit="export the model of task {digest}",
-    output=lambda result, hospital, digest: (
-        f"wrote {own_models.get_export_file(hospital, digest, result.adapter)}"
-    ),
+    output=_format_export,
 )
 def export_model(
     hospital: Hospital,
     digest: TaskDigest,
-    adapter: OwnModel = None,
+    adapter: Annotated[
+        ExportName | None,
+        InUrl(
+            "consortium is the delivered model. personalized, shared and alone are the hospital's own. "
+            "Default: the one that `personalize` chose, or else consortium."
+        ),
+    ] = None,
     merged: Annotated[bool, InUrl("Merge the adapter into the base model.")] = False,
 ) -> Deferred[ExportedModel]:
-    """Export a task's model for PEFT, Transformers or ONNX, as a zip archive.
-
-    Before `personalize`, that is the shared model which the network has delivered.
-    """
+    """Export a task's model for PEFT, Transformers or ONNX, as a zip archive."""
     own_models.require_exportable(hospital, digest, adapter)
-    return Deferred(partial(_export, hospital, digest, adapter, merged))
+    return Deferred(partial(own_models.export_model, hospital, digest, adapter, merged=merged))
+
+
+@Operation(
+    route="DELETE /v1/tasks/{digest}/model",
+    command="model DIGEST --delete",
+    scope=Scope.POLICY,
+    audit="delete the models of task {digest}",
+    output="the models of {digest} are deleted",
+)
+def delete_models(hospital: Hospital, digest: TaskDigest) -> None:
+    """Delete a task's delivered model, your own models for it, and their exports."""
+    own_models.delete_models(hospital, digest)
 
 
 @Operation(
@@ -285,7 +291,7 @@ def export_model(
 def download_export(
     hospital: Hospital,
     digest: TaskDigest,
-    adapter: Annotated[ModelName, InUrl("The model that you have exported.")],
+    adapter: Annotated[ExportName, InUrl("The model that you have exported.")],
 ) -> Path:
     """Download a model's latest export. The model can reveal records: keep it in the hospital."""
     if not (file := own_models.get_export_file(hospital, digest, adapter)).exists():

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Literal
 
 from pydantic import Field
 
@@ -16,9 +16,11 @@ from collegium.common.machine.operations.declaration import (
     Deferred,
     IncomingFile,
     InUrl,
+    LocalOnly,
     Operation,
     Upload,
 )
+from collegium.common.web.errors import NotAllowedError
 from contracts.api.base import ListPage
 from contracts.digests import Digest
 from contracts.job import GrantedUse
@@ -39,15 +41,19 @@ from tier_local.learning.plugins.review import PluginReview, review_plugin
 from tier_local.learning.plugins.store import parse_wheel, read_wheel
 from tier_local.site import weights
 from tier_local.site.offers import get_plugin_file
-from tier_local.site.policy.approval import MAX_DAYS
-from tier_local.site.policy.schema import DatasetName, Grant, OutsideWeights, Policy
+from tier_local.site.policy.approval import MAX_DAYS, hash_decision, require_decision
+from tier_local.site.policy.schema import DatasetName, Grant, OutsideWeights
 
 PluginDigest = Annotated[Digest, InUrl("The digest of the plugin's wheel.")]
+SeenDecision = Annotated[
+    Digest | None,
+    InUrl("The review's `decision_digest`: fail if somebody has decided since.", has_option=False),
+]
 
 
 @dataclass(frozen=True)
 class GrantChoices:
-    """Options of a task's approval."""
+    """Options of a task's approval. One that is omitted stays as it is in the current approval."""
 
     dataset: Annotated[
         DatasetName | None,
@@ -72,20 +78,25 @@ class GrantChoices:
         int | None, Field(ge=1, le=MAX_DAYS), InUrl("Days until the approval expires. Default: 90.")
     ] = None
     accept_weights: Annotated[
-        list[OutsideWeights] | None,
-        InUrl("base-model or initial-adapter: trust these weights of the author. Repeatable."),
+        list[Literal[OutsideWeights, ""]] | None,
+        InUrl(
+            "base-model or initial-adapter: trust these weights of the author. Repeatable. Empty for none."
+        ),
     ] = None
     rely_on: Annotated[
-        list[SiteName] | None,
+        list[SiteName | Literal[""]] | None,
         InUrl(
-            "A hospital among the policy's peers that you trust to add its share of the noise. Repeatable."
+            "A hospital among the policy's peers that you trust to add its share of the noise. Repeatable. "
+            "Empty for none."
         ),
     ] = None
 
     def plan(self, hospital: Hospital, spec: TaskSpec) -> Grant:
         """Return the grant, with the defaults for this task."""
+        accepted = self.accept_weights and [each for each in self.accept_weights if each]
+        peers = self.rely_on and [each for each in self.rely_on if each]
         return decisions.plan_grant(
-            hospital, spec, self.dataset, self.rounds, self.use, self.days, self.accept_weights, self.rely_on
+            hospital, spec, self.dataset, self.rounds, self.use, self.days, accepted, peers
         )
 
 
@@ -100,14 +111,14 @@ def list_tasks(hospital: Hospital, caller: Caller) -> ListPage[HospitalTask]:
 
 
 @Operation(route="GET /v1/tasks/{digest}", command=None, scope=Scope.READ, for_reviewers=True)
-def review_task(hospital: Hospital, digest: TaskDigest, choices: GrantChoices) -> OfferReview:
-    """Say in five sentences what an offered task would do with the records, with its risks and details.
+def review_task(hospital: Hospital, caller: Caller, digest: TaskDigest, choices: GrantChoices) -> OfferReview:
+    """Say in plain words what an offered task would do with the records, with its risks and details.
 
-    With the parameters of an approval, it describes what that would grant.
+    With the parameters of an approval, it describes what that would grant and change.
     """
     spec = hospital.find_offer(digest)
     if choices == GrantChoices():
-        return review.review_task(hospital, spec)
+        return review.add_decision_record(review.review_task(hospital, spec), caller.store)
     grant = choices.plan(hospital, spec)
     shown = review.review_task(hospital, spec, grant)
     if (conflict := decisions.find_conflict(hospital, spec, grant.dataset)) is None:
@@ -140,11 +151,13 @@ def _confirm_approval(
     records: IncomingFile | None,
     digest: Annotated[Digest | None, InUrl("The task's digest. Default: the one undecided task.")] = None,
     spec: SpecFile = None,
+    waive: Annotated[bool, LocalOnly("Also waive differential privacy for the data set.")] = False,
     yes: Yes = False,
 ) -> dict[str, object]:
     if yes and digest is None and spec is None:
         raise bad_input("--yes needs DIGEST or --spec: otherwise the server would choose what you approve")
     spec = spec or hospital.find_offer(digest)
+    seen = hash_decision(hospital.read_policy(), spec.digest)
     task, grant = pin_task(hospital, digest, spec), choices.plan(hospital, spec)
     if records is not None:
         if grant.dataset in hospital.settings.find_datasets():
@@ -155,19 +168,26 @@ def _confirm_approval(
     review.forecast(hospital, spec, grant, file := records.save() if records else None, print_status)
     shown = review.review_task(hospital, spec, grant, file)
     print_status(shown.describe_fully() + "\n")
+    action, waiver = f"let {shown.name} use the data set {grant.dataset} of {hospital.settings.name}", None
+    if waive:
+        described = hospital.get_protection(grant.dataset).describe_waiver()
+        print_status("\n".join(described.disclosure) + "\n")
+        action, waiver = f"waive differential privacy, and {action}", described.disclosure_digest
     if not yes:
         # Only the approval recomputes the initial adapter, because the site remembers the result.
-        decisions.require_approvable(hospital, spec, grant, lambda *_: True)
+        decisions.require_approvable(hospital, spec, grant, lambda *_: True, waiver)
         print_status("Compare the digest and the rounds with those that the consortium's council signed.")
-        confirm(f"let {shown.name} use the data set {grant.dataset} of {hospital.settings.name}")
-    return task | {"grant": grant, "reviewed": shown, "asks": not yes}
+        confirm(action)
+    confirmed = {"decision_digest": seen, "disclosure_digest": waiver}
+    return task | confirmed | {"grant": grant, "reviewed": shown, "asks": not yes}
 
 
 def _approve(
     hospital: Hospital,
     spec: TaskSpec,
     grant: Grant,
-    seen: Policy,
+    seen: str,
+    waiver: str | None,
     file: Path | None,
     needs_forecast: bool,
     progress: Callable[[str], None],
@@ -175,7 +195,7 @@ def _approve(
     if needs_forecast:
         review.forecast(hospital, spec, grant, None, progress)
     progress("checking the records and the initial adapter")
-    decisions.approve_task(hospital, spec, grant, _build_start_check(spec, file), seen)
+    decisions.approve_task(hospital, spec, grant, _build_start_check(spec, file), seen=seen, waiver=waiver)
     return review.review_task(hospital, spec)
 
 
@@ -189,8 +209,8 @@ def _build_start_check(spec: TaskSpec, file: Path | None) -> StartCheck:
     command="approve [DIGEST]",
     scope=Scope.POLICY,
     for_reviewers=True,
-    audit="approve task {digest}",
-    audit_result=lambda result: result.grant,
+    audit=review.APPROVAL_ACTION,
+    audit_result=OfferReview.to_audit_detail,
     ask=_confirm_approval,
     output="{result.name} is approved: {digest}.{hospital.restart_hint}",
 )
@@ -199,6 +219,15 @@ def approve_task(
     caller: Caller,
     digest: TaskDigest,
     choices: GrantChoices,
+    decision_digest: SeenDecision = None,
+    disclosure_digest: Annotated[
+        Digest | None,
+        InUrl(
+            "Also waive differential privacy for the data set, whose disclosure has this digest. "
+            "Needs the scope policy.",
+            has_option=False,
+        ),
+    ] = None,
     initial_adapter: Annotated[
         IncomingFile | None, Upload("The task's adapter.safetensors, to compare it up to rounding.")
     ] = None,
@@ -216,23 +245,28 @@ def approve_task(
     """Grant a task some uses of one data set, new or existing.
 
     The command first shows what the task does with your records and what it risks, and how long a round
-    takes. This replaces any earlier approval. A task without differential privacy first needs a waiver. You
-    must accept the weights of a base model, and of an initial adapter that differs from the recomputed one.
-    At a single hospital, the node then signs the task's terms.
+    takes. Of an earlier approval, only the given options change. A task without differential privacy needs a
+    waiver. You must accept the weights of a base model, and of an initial adapter that differs from the
+    recomputed one. At a single hospital, the node then signs the task's terms.
     """
+    if (waiver := disclosure_digest) and not caller.has_scope(Scope.POLICY):
+        raise NotAllowedError("a waiver needs the scope policy")
+    require_decision(policy := hospital.read_policy(), digest, decision_digest)
     spec = spec or hospital.find_offer(digest)
     grant = grant or choices.plan(hospital, spec)
     file = initial_adapter.save(spec.manifest.file_bytes) if initial_adapter else None
     # What needs no record fails at once, and not as a job.
-    if conflict := decisions.find_conflict(hospital, spec, grant.dataset):
+    if conflict := decisions.find_conflict(hospital, spec, grant.dataset, waiver):
         raise conflict
-    approve = partial(_approve, hospital, spec, grant, hospital.read_policy(), file, reviewed is None)
+    approve = partial(
+        _approve, hospital, spec, grant, hash_decision(policy, digest), waiver, file, reviewed is None
+    )
     if records is None:
         return Deferred(approve)
 
     def approve_and_register(progress: Callable[[str], None]) -> OfferReview:
         if "base-model" in grant.outside_weights:
-            decisions.require_approvable(hospital, spec, grant, _build_start_check(spec, file))
+            decisions.require_approvable(hospital, spec, grant, _build_start_check(spec, file), waiver)
             models.fetch_model.perform(caller, hospital=hospital, digest=digest, spec=spec)
             if reviewed is not None:
                 _confirm_forecast(hospital, spec, grant, records.save(), reviewed, asks=asks)
@@ -280,12 +314,15 @@ def _register_first_records(
     command="refuse DIGEST",
     scope=Scope.OPERATE,
     for_reviewers=True,
-    audit="refuse task {digest}",
+    audit=review.REFUSAL_ACTION,
     output="{digest} is refused.{hospital.restart_hint}",
 )
-def refuse_task(hospital: Hospital, digest: TaskDigest) -> None:
-    """Refuse a task, which the network learns. If it is approved, its work stops, even within a round."""
-    decisions.refuse_task(hospital, digest)
+def refuse_task(hospital: Hospital, digest: TaskDigest, decision_digest: SeenDecision = None) -> None:
+    """Refuse a task, which the network learns. If it is approved, its work stops, even within a round.
+
+    A model that has been delivered stays.
+    """
+    decisions.refuse_task(hospital, digest, decision_digest)
 
 
 def _format_plugins(result: ListPage[PluginSummary]) -> str:

@@ -18,6 +18,7 @@ from tier_local.learning.data.rejected import REJECTED_FILE
 from tier_local.nvflare.provisioning.kit import SITE_FILES_FOLDER, Kit, KitRole
 from tier_local.nvflare.provisioning.members import find_members_folder
 from tier_local.site.checkpoints import CHECKPOINTS_FOLDER
+from tier_local.site.erased import ERASED_FILE
 from tier_local.site.settings import SiteFile
 
 _READ_BY_NVFLARE = ("startup", "local", SITE_FILES_FOLDER)
@@ -141,6 +142,6 @@ def has_dedicated_folder(site: SiteFile) -> bool:
     Otherwise it may read only the file that exists at start-up.
     """
     own = {site.policy_file, site.data_folder, site.state_folder, site.model_cache}
-    own |= {site.data_folder / name for name in (*RECORD_FILES, REJECTED_FILE)}
+    own |= {site.data_folder / name for name in (*RECORD_FILES, REJECTED_FILE, ERASED_FILE)}
     # Empty files, such as the pause file, reveal nothing.
     return all(path in own or path.lstat().st_size == 0 for path in site.policy_file.parent.iterdir())

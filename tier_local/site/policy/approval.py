@@ -8,7 +8,7 @@ import json
 import os
 import stat
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import get_args
@@ -18,7 +18,7 @@ from pydantic import ValidationError
 from collegium.common.machine.errors import MachineStateError
 from collegium.common.system.files import atomic_write, atomic_writer, locked_folder, sync_folder
 from contracts.api.lifecycle import MAX_TASKS
-from contracts.digests import is_digest
+from contracts.digests import is_digest, sha256_digest
 from contracts.errors import InvalidTaskSpecError
 from contracts.job import GrantedUse
 from contracts.protocol.terms import DAY_S, DEFAULT_ROUNDS, MAX_ROUNDS
@@ -26,6 +26,7 @@ from contracts.sanitize import describe_validation_error
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from tier_local.common.errors import InvalidInputError
 from tier_local.common.files import list_newest_first, read_user_text
+from tier_local.site.final_models import find_arrival_unix_s
 from tier_local.site.policy.schema import MAX_POLICY_BYTES, Dataset, Grant, Policy, read_policy
 
 OFFERED_TASKS_FOLDER = "offered-tasks"
@@ -43,8 +44,8 @@ def store_offered_task(state_folder: Path, spec: TaskSpec, approved: Collection[
     Args:
         state_folder: The site's state folder.
         spec: The task.
-        approved: The digests of the specs to keep. Of the others, all but the newest `MAX_OFFERED_TASKS` are
-            deleted. None deletes nothing.
+        approved: The digests of the specs to keep, besides those with a delivered model. Of the others, all
+            but the newest `MAX_OFFERED_TASKS` are deleted. None deletes nothing.
 
     Raises:
         InvalidTaskSpecError: The spec's canonical form is too large.
@@ -63,6 +64,9 @@ def store_offered_task(state_folder: Path, spec: TaskSpec, approved: Collection[
         if approved is None:
             return
         kept = {file, *(folder / f"{digest}.json" for digest in approved)}
+        kept |= {
+            each for each in folder.iterdir() if find_arrival_unix_s(state_folder, each.stem) is not None
+        }
         others = [other for other in list_newest_first(folder) if other not in kept]
         # This includes what a killed writer has left.
         for old in set(folder.iterdir()) - {*kept, *others[: MAX_OFFERED_TASKS - 1]}:
@@ -133,31 +137,56 @@ def build_grant(
         raise InvalidInputError(describe_validation_error(error)) from None
 
 
-def approve_task(policy_file: Path, digest: str, grant: Grant, seen: Policy | None = None) -> None:
+def hash_decision(policy: Policy, digest: str) -> str:
+    """Return a digest of the hospital's current decision about a task: its grant, its refusal, or neither."""
+    grant = policy.grants.get(digest)
+    return sha256_digest(json.dumps([grant and grant.model_dump(), digest in policy.refusals]).encode())
+
+
+def require_decision(policy: Policy, digest: str, seen: str | None) -> None:
+    """Raise `MachineStateError` if `seen` is given, and is no longer the task's `hash_decision`."""
+    if seen not in (None, hash_decision(policy, digest)):
+        decision = "refused" if digest in policy.refusals else "changed the approval of"
+        message = f"somebody has {decision} the task meanwhile, and that stands; review it again"
+        raise MachineStateError(message, "decided_meanwhile")
+
+
+def approve_task(
+    policy_file: Path,
+    digest: str,
+    grant: Grant,
+    seen: str | None = None,
+    amend: Callable[[Policy], Policy] = lambda policy: policy,
+) -> None:
     """Store the grant of the task with this spec digest in the policy file, in place of any earlier one.
+
+    Args:
+        policy_file: The policy.
+        digest: The digest of the task's spec.
+        grant: Its approval.
+        seen: The `hash_decision` that the approval replaces. None replaces any.
+        amend: Makes further changes, such as a waiver, which are stored with the grant or not at all.
 
     Raises:
         PolicyRefusalError: The policy is missing, unsafe or invalid.
         InvalidInputError: The digest is malformed, or the policy cannot be written or is full.
-        MachineStateError: The task was approved or refused since the caller read the policy `seen`.
+        MachineStateError: The task was approved or refused since `seen`.
     """
     if not is_digest(digest):
         raise InvalidInputError(f"{digest!r} is not a spec digest: 0x and 64 lowercase hex digits are needed")
     with locked_folder(policy_file.parent):
-        policy = read_policy(policy_file)
-        decisions = [(each.grants.get(digest), digest in each.refusals) for each in (policy, seen or policy)]
-        if decisions[0] != decisions[1]:
-            message = "somebody has decided about the task meanwhile, and that stands; review it again"
-            raise MachineStateError(message, "decided_meanwhile")
+        require_decision(policy := read_policy(policy_file), digest, seen)
+        policy = amend(policy)
         refusals = tuple(each for each in policy.refusals if each != digest)
         changes = {"grants": policy.grants | {digest: grant}, "refusals": refusals}
         replace_policy(policy_file, policy.model_copy(update=changes))
 
 
-def refuse_task(policy_file: Path, digest: str) -> None:
+def refuse_task(policy_file: Path, digest: str, seen: str | None = None) -> None:
     """Store a task's refusal in the policy file, in place of any grant. Raises as `approve_task` does."""
     with locked_folder(policy_file.parent):
-        policy = without_grants(read_policy(policy_file), [digest])
+        require_decision(policy := read_policy(policy_file), digest, seen)
+        policy = without_grants(policy, [digest])
         refusals = tuple(dict.fromkeys((*policy.refusals, digest)))[-_MAX_REFUSALS:]
         replace_policy(policy_file, policy.model_copy(update={"refusals": refusals}))
 

@@ -137,9 +137,14 @@ class ConsentLedger:
             raise PolicyRefusalError(
                 Rule.CONSENT, "patients were withdrawn, but records name no patient: register them again"
             )
-        if not (withdrawn := self.withdrawn_hashes()):
-            return records
-        return [each for each in records if withdrawn.isdisjoint(self._list_hashes(each))]
+        return [
+            each for each, is_out in zip(records, self.mark_withdrawn(records), strict=True) if not is_out
+        ]
+
+    def mark_withdrawn(self, records: Iterable[Record]) -> list[bool]:
+        """Return whether each record or its patient has been withdrawn."""
+        withdrawn = self.withdrawn_hashes()
+        return [bool(withdrawn) and not withdrawn.isdisjoint(self._list_hashes(each)) for each in records]
 
     def log_use(self, round_info: RoundInfo, records: Sequence[Record], now_unix_s: int) -> None:
         """Store the keyed hashes of the records that a round used, so that a withdrawal can be traced to it.

@@ -204,6 +204,23 @@ def describe_grant(spec: TaskSpec, grant: Grant, policy: Policy) -> Facts:
     return dict(rows)
 
 
+def describe_changes(old: Grant, new: Grant) -> Facts:
+    """Return the terms in which an approval differs from the one that it replaces."""
+
+    def list_terms(grant: Grant) -> Facts:
+        return {
+            "Data set": grant.dataset,
+            "Uses": ", ".join(sorted(grant.uses)),
+            "Rounds": str(grant.rounds),
+            "Expires": format_unix_time(grant.expires_unix_s),
+            "Trusts": " and ".join(each.replace("-", " ") for each in grant.outside_weights) or "no weights",
+            "Relies on": ", ".join(grant.relies_on) or "nobody",
+        }
+
+    before, after = list_terms(old), list_terms(new)
+    return {label: f"{before[label]} → {text}" for label, text in after.items() if text != before[label]}
+
+
 def _describe_reliance(grant: Grant) -> str:
     if not grant.relies_on:
         return (

@@ -165,8 +165,15 @@ class ApiStore:
         """Return one page of the audit log, oldest first."""
         with self.database.read() as unit:
             return unit.page(select(AuditLogRow), AuditLogRow.number, after, limit).map(
-                lambda row: AuditEvent.model_construct(**dict(row.to_row()), detail=_load_detail(unit, row))
+                lambda row: _load_event(unit, row)
             )
+
+    def find_last_done(self, operation: str) -> AuditEvent | None:
+        """Return the audit log's latest row in which an operation with this text succeeded."""
+        query = select(AuditLogRow).filter_by(operation=operation, outcome="done")
+        with self.database.read() as unit:
+            row = unit.scalar(query.order_by(AuditLogRow.number.desc()).limit(1))
+            return _load_event(unit, row) if row else None
 
     def check_audit_log(self) -> AuditCheck:
         """Find rows of the audit log that were edited, removed or reordered."""
@@ -214,5 +221,6 @@ def now_unix_s() -> int:
     return int(time.time())
 
 
-def _load_detail(unit: UnitOfWork, row: AuditLogRow) -> str | None:
-    return unit.scalar(select(DetailRow.text).filter_by(digest=row.body_digest))
+def _load_event(unit: UnitOfWork, row: AuditLogRow) -> AuditEvent:
+    detail = unit.scalar(select(DetailRow.text).filter_by(digest=row.body_digest))
+    return AuditEvent.model_construct(**dict(row.to_row()), detail=detail)

@@ -95,6 +95,22 @@ def confirm(action: str) -> None:
         raise CommandError("nothing was changed; scripts can pass --yes", exit_code=ExitCode.REFUSED)
 
 
+def delete_abandoned_files(settings_file: Path) -> None:
+    """Delete the copies of callers' files that killed commands have left. They may hold records."""
+    if (staging := settings_file.with_name(_STAGING_FOLDER)).exists():
+        with locked_folder(staging):
+            _delete_abandoned(staging)
+
+
+def _delete_abandoned(staging: Path) -> None:
+    for earlier in list(staging.iterdir()):
+        if not earlier.is_dir():
+            earlier.unlink(missing_ok=True)
+        # A running command has locked its folder.
+        with suppress(BlockingIOError, FileNotFoundError), locked_folder(earlier, blocking=False):
+            shutil.rmtree(earlier)
+
+
 class LocalCaller(Caller):
     """A command, or a service that acts by itself."""
 
@@ -146,12 +162,7 @@ class _CallersFile:
     def _create_folder(self, stack: ExitStack) -> Path:
         self._staging.mkdir(mode=0o700, exist_ok=True)
         with locked_folder(self._staging):
-            for earlier in list(self._staging.iterdir()):
-                # What a killed command has left may hold records. A running one has locked its folder.
-                if not earlier.is_dir():
-                    earlier.unlink(missing_ok=True)
-                with suppress(BlockingIOError, FileNotFoundError), locked_folder(earlier, blocking=False):
-                    shutil.rmtree(earlier)
+            _delete_abandoned(self._staging)
             stack.enter_context(locked_folder(folder := Path(tempfile.mkdtemp(dir=self._staging))))
         stack.callback(shutil.rmtree, folder)
         return folder

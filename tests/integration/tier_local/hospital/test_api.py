@@ -17,7 +17,7 @@ from contracts.api.lifecycle import OfferList
 from contracts.task.privacy import DifferentialPrivacy
 from tests.support.local_policies import GRANT, PRIVACY, make_private
 from tests.support.node_settings import set_settings, write_hospital_settings
-from tests.support.operator_api import authorize, await_result, open_client
+from tests.support.operator_api import authorize, await_result, open_client, run_jobs_in_threads
 from tests.support.plugins import make_wheel
 from tests.support.task_specs import changed, task_spec
 from tests.support.waiting import until
@@ -26,7 +26,7 @@ from tier_local.hospital.decisions import approve_task, plan_grant, refuse_task
 from tier_local.hospital.hospital import Hospital
 from tier_local.hospital.resources import BudgetUse, Capacity, Resources
 from tier_local.site.offers import Inbox
-from tier_local.site.policy.approval import store_offered_task
+from tier_local.site.policy.approval import hash_decision, store_offered_task
 from tier_local.site.policy.consent import open_ledger
 from tier_local.site.policy.defaults import build_default_policy, write_policy
 from tier_local.site.policy.egress import lock_egress_log
@@ -83,11 +83,44 @@ def test_a_reviewer_previews_an_approval_and_follows_its_job(client: TestClient,
 
 def test_a_slow_approval_does_not_undo_a_later_refusal(home: Path) -> None:
     hospital = Hospital.load(home / "hospital.toml")
-    grant, seen = plan_grant(hospital, SPEC, "default", uses=["statistics"]), hospital.read_policy()
+    grant, seen = (
+        plan_grant(hospital, SPEC, "default", uses=["statistics"]),
+        hash_decision(hospital.read_policy(), SPEC.digest),
+    )
     refuse_task(hospital, SPEC.digest)
     with pytest.raises(MachineStateError) as raised:
         approve_task(hospital, SPEC, grant, seen=seen)
     assert (raised.value.code, hospital.read_policy().grants) == ("decided_meanwhile", {})
+
+
+def test_a_decision_fails_if_somebody_has_decided_since_its_review(client, monkeypatch):
+    run_jobs_in_threads(monkeypatch)
+
+    def read_decision():
+        return client.get(TASK).json()["decision_digest"]
+
+    seen = read_decision()
+    client.put(f"{TASK}/refusal?decision_digest={seen}").raise_for_status()
+    assert client.put(f"{APPROVAL}&decision_digest={seen}").json()["code"] == "decided_meanwhile"
+    await_result(client, client.put(f"{APPROVAL}&decision_digest={(seen := read_decision())}"))
+    assert client.put(f"{TASK}/refusal?decision_digest={seen}").json()["code"] == "decided_meanwhile"
+    review = client.get(TASK).json()
+    row = client.get("/v1/audit?limit=200").json()["items"][review["decided"]["audit_row"] - 1]
+    assert (row["principal"], json.loads(row["detail"])) == (review["decided"]["principal"], review["grant"])
+
+
+def test_a_waiver_is_stored_with_its_approval_or_not_at_all(client, home, monkeypatch):
+    run_jobs_in_threads(monkeypatch)
+    store_offered_task(home / "state", plain := task_spec())
+    reviewer = TestClient(client.app, headers=authorize(home / "hospital.toml", Scope.REVIEW))
+    disclosure = client.get("/v1/datasets/default/waiver").json()["disclosure_digest"]
+    approval = f"/v1/tasks/{plain.digest}/approval?dataset=default&disclosure_digest={disclosure}"
+    assert reviewer.put(f"{approval}&{WEIGHTS}").status_code == 403
+    assert await_result(client, client.put(approval))["code"] == "outside_base_model"
+    assert read_policy(home / "policy/policy.json").datasets == {}
+    review = await_result(client, client.put(f"{approval}&{WEIGHTS}"))
+    assert (review["state"], review["is_waived"]) == ("ready", True)
+    assert json.loads(client.get("/v1/audit").json()["items"][-1]["detail"])["privacy_waived"]
 
 
 def test_a_tasks_name_selects_no_existing_records(home: Path) -> None:

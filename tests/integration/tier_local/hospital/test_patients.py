@@ -111,12 +111,10 @@ def test_withdrawal_covers_a_patients_past_and_future_records(home: Path, task: 
     register(home, task, export(tmp_path / "note.csv", 3))
     records = read(home, *RECORD_FILES)
     with open_ledger(home / "state") as ledger:
-        assert set(list_patients(records)) - set(list_patients(ledger.without_withdrawn(records))) == {
-            patient
-        }
+        assert set(map(str, range(80))) - set(list_patients(records)) == {patient}
         assert ledger.without_withdrawn([Record(trained[0].messages, 0, b"another identifier")]) == []
         with pytest.raises(PolicyRefusalError):
-            ledger.log_use(round_info, records, 2)
+            ledger.log_use(round_info, trained, 2)
         with pytest.raises(PolicyRefusalError):
             ledger.without_withdrawn([Record(records[0].messages, 0)])
     register(home, task, export(tmp_path / "note.csv", 4, "unrecognized"), exit_code=3)

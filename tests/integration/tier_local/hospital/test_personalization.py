@@ -46,7 +46,7 @@ from tier_local.learning.evaluation.results import LOSS, Interval
 from tier_local.messages import is_failure
 from tier_local.nvflare.runners.sandbox_profiles import build_site_profile
 from tier_local.site.final_models import FINAL_MODELS_FOLDER
-from tier_local.site.policy.approval import build_grant, store_offered_task
+from tier_local.site.policy.approval import MAX_OFFERED_TASKS, build_grant, store_offered_task
 from tier_local.site.policy.egress import LOG_FILE
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
@@ -173,7 +173,11 @@ def test_withdrawn_patients_are_traced_and_left_out(site: Site, task: DraftedTas
     before = personalize(site, task)
     done = withdraw(site.hospital, [], [], [], [row["patient_id"] for row in ROWS[::2]], dry_run=False)
     assert (done.personalized_tasks, done.notices) == ([task.spec.digest], [])
+    assert not any((site.home / "results").iterdir())
+    assert site.run("model", task.spec.digest)["digest"] == before.adapter_digests["shared"]
     after = personalize(site, task)
+    withdraw(site.hospital, [], [], [], [row["patient_id"] for row in ROWS[::2]], dry_run=False)
+    assert read_comparison(site.hospital, task.spec.digest) == after
     site.join(task, rows=ROWS[1::2])
     assert before != after == personalize(site, task)
 
@@ -183,16 +187,17 @@ def test_a_refusal_during_the_work_keeps_the_earlier_result(
     site: Site, task: DraftedTask, rule: Rule
 ) -> None:
     hospital, before = site.hospital, personalize(site, task)
+    first = hospital.open_records(site.home / "records").read_lines(RECORD_FILES[0])[1]
     actions = {
-        Rule.CONSENT: lambda _: withdraw(hospital, [], [1], [], dry_run=False),
+        Rule.CONSENT: lambda _: withdraw(hospital, [first], [], [], dry_run=False),
         Rule.PAUSED: lambda _: pause_site(hospital.file),
         Rule.DATASETS: lambda _: approve_task(hospital, task.spec, build_grant("default", 1, ["train"])),
     }
     with pytest.raises(PolicyRefusalError) as refusal:
         personalize(site, task, actions[rule])
     assert refusal.value.rule is rule
-    assert read_comparison(hospital, task.spec.digest) == before
-    assert [each.name for each in (site.home / "results").iterdir()] == [task.spec.digest]
+    kept = [read_comparison(hospital, each.name) for each in (site.home / "results").iterdir()]
+    assert kept == ([] if rule is Rule.CONSENT else [before]), "only a withdrawal erases it"
 
 
 def test_no_request_reaches_the_models(site: Site, task: DraftedTask) -> None:
@@ -246,11 +251,39 @@ def test_a_delivered_model_needs_only_approval(site: Site, task: DraftedTask) ->
     assert is_failure(site.deliver(spec, model[:-4] + bytes(4), digest))
     assert is_failure(site.deliver(spec, bytes(len(model))))
     assert digest in str(site.run("model", spec.digest))
-    site.run("model", task.spec.digest, exit_code=2)
     site.run("personalize", spec.digest, "--model-digest", spec.digest, exit_code=2)
     site.run("personalize", spec.digest, "--rounds", 1)
     pause_site(site.hospital.file)
     assert decode_refusal_rule(site.deliver(spec, model)) is Rule.PAUSED
+
+
+def test_a_delivered_model_stays_until_the_hospital_deletes_it(site, task):
+    digest, state = task.spec.digest, site.home / "state"
+    decode_success(site.deliver(task.spec, model := build_final_model(task.spec)))
+    site.run("refuse", digest)
+    for number in range(MAX_OFFERED_TASKS + 1):
+        store_offered_task(state, spec := changed(task.spec, name=f"later-{number}"))
+    site.approve(spec)
+    decode_success(site.deliver(spec, build_final_model(spec)))
+    assert site.run("model", digest)["digest"] == sha256_digest(model)
+    assert site.run("model", digest, "--export")["adapter"] == "consortium"
+    site.run("model", digest, "--delete")
+    assert [each.stem for each in (state / FINAL_MODELS_FOLDER).iterdir()] == [spec.digest]
+    assert not any((site.home / "results").iterdir())
+    site.run("model", digest, "--delete", exit_code=2)
+
+
+def test_the_consortiums_model_is_the_same_after_personalizing(site, task):
+    def export(name):
+        site.run("model", digest, "--export", "--adapter", name)
+        return zipfile.ZipFile(own_models.get_export_file(site.hospital, digest, name)).read("model.onnx")
+
+    digest = task.spec.digest
+    decode_success(site.deliver(task.spec, build_final_model(task.spec)))
+    site.run("model", digest, "--export", "--adapter", "shared", exit_code=2)
+    delivered = export("consortium")
+    site.run("personalize", digest, "--rounds", 1)
+    assert export("consortium") == delivered != export("shared")
 
 
 @pytest.mark.parametrize("attack", ["file symlink", "folder symlink", "size"])

@@ -379,7 +379,7 @@ def test_withdrawing_all_rows_of_a_patient_covers_their_other_rows(
     site: Site, private: DraftedTask, lines: list[int]
 ) -> None:
     def count_usable(dataset: str) -> int:
-        files = (site.home / "records" / dataset).iterdir()
+        files = (site.home / "records" / dataset).glob("*.jsonl")
         with open_ledger(site.home / "state") as ledger:
             return sum(
                 len(ledger.without_withdrawn([*read_records_by_line(each).values()])) for each in files

@@ -118,7 +118,7 @@ def test_each_step_of_a_hospital_shows_at_the_server_and_in_the_egress_log(netwo
     assert network.read_state() == ("refused", None)
     network.approve(["statistics"])
     assert network.read_state() == ("approved", "statistics_only")
-    network.approve()
+    network.approve(["train", "evaluate"])
     assert network.read_state() == ("approved", "no_records")
     network.write_records()
     assert network.read_state() == ("approved", "model_missing")

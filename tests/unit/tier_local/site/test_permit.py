@@ -541,13 +541,14 @@ USER_FILE_READERS = {
     "learning/kinds/language/public_init",
     "hospital/cli",
     "hospital/leakage",
-    "hospital/operations/datasets",
+    "hospital/operations/withdrawals",
     "deploy/consortium/baselines",
     "deploy/consortium/consortium",
 }
 # These write, delete or list a data set's files, or pass their names to a permit.
 FILE_MANAGERS = {
     "cli/task",
+    "hospital/dataset_fit",
     "hospital/registration",
     "hospital/withdrawal",
     "nvflare/provisioning/hospital",

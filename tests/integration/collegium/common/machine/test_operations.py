@@ -64,6 +64,8 @@ WITHOUT_ROUTE = {
 UNAUDITED = {
     "run_doctor",
     "forecast_task",
+    "preview_dataset",
+    "list_columns",
     "inspect_plugin",
     "cache_model",
     "recalibrate_run",

@@ -36,6 +36,7 @@ from tier_local.site.policy.approval import (
     MAX_OFFERED_TASKS,
     OFFERED_TASKS_FOLDER,
     list_offered_tasks,
+    refuse_task,
     store_offered_task,
 )
 from tier_local.site.policy.defaults import build_default_policy, write_policy
@@ -213,6 +214,69 @@ def test_an_approval_implies_no_existing_data_set_and_grants_only_what_it_shows(
         decode_refusal_rule(send(hospital, SPEC, kind=kind)) for kind in ("train", "evaluate", "statistics")
     ]
     assert rules == [Rule.DATASETS, Rule.DATASETS, None]
+
+
+@pytest.mark.parametrize(
+    ("option", "changes"),
+    [
+        ("--use=train", {"uses": ("train",)}),
+        ("--rounds=2", {"rounds": 2}),
+        ("--accept-weights=", {"outside_weights": ()}),
+    ],
+)
+def test_a_later_approval_changes_only_what_it_names(hospital, option, changes):
+    weights = ["base-model", "initial-adapter"]
+    grant = {
+        "uses": ["statistics"],
+        "rounds": 7,
+        "outside_weights": weights,
+        "expires_unix_s": int(time.time()) + 999,
+    }
+    set_policy(hospital, grants={SPEC.digest: GRANT | grant})
+    store_offered_task(hospital.state_folder, SPEC)
+    before = read_policy(hospital.policy_file).grants[SPEC.digest]
+    assert run("approve", SPEC.digest, option, "--yes").stderr.count("→") == 1
+    assert read_policy(hospital.policy_file).grants[SPEC.digest] == before.model_copy(update=changes)
+
+
+def test_an_expired_approval_is_renewed_but_not_by_narrowing_it(hospital):
+    set_policy(hospital, grants={SPEC.digest: GRANT | {"expires_unix_s": 1}})
+    store_offered_task(hospital.state_folder, SPEC)
+    narrowed = run("approve", SPEC.digest, "--use=statistics", "--yes", "--json")
+    assert json.loads(narrowed.stdout)["error"]["code"] == "no_days"
+    assert run("approve", SPEC.digest, "--yes").exit_code == 0
+    assert list_own_causes() == {SPEC.digest: None}
+
+
+def test_a_refusal_while_the_command_asks_stands(hospital, monkeypatch):
+    send(hospital, SPEC)
+    monkeypatch.setattr(
+        "tier_local.hospital.operations.tasks.confirm",
+        lambda _: refuse_task(hospital.policy_file, SPEC.digest),
+    )
+    assert json.loads(approve(SPEC.digest, "--json").stdout)["error"]["code"] == "decided_meanwhile"
+    assert read_policy(hospital.policy_file).refusals == (SPEC.digest,)
+
+
+def test_the_command_waives_only_with_its_approval(hospital):
+    write_policy(hospital.policy_file, build_default_policy(hospital.name))
+    send(hospital, SPEC)
+    for typed, is_given in (("no\n", False), ("yes\n", True)):
+        approve(SPEC.digest, "--waive", typed=typed)
+        policy = read_policy(hospital.policy_file)
+        assert (policy.approves(SPEC.digest), policy.get_dataset("default").privacy_waived) == (
+            is_given,
+            is_given,
+        )
+
+
+def test_a_waiver_without_records_is_listed_and_shown_to_reviewers(hospital):
+    run("waive", SPEC.name, "--yes")
+    listed = json.loads(run("dataset", "--json").stdout)["data"]["items"]
+    assert [(each["name"], each["records"], each["privacy_waived"]) for each in listed][1:] == [
+        (SPEC.name, 0, True)
+    ]
+    assert "waived_dataset" in [each.code for each in review_task(Hospital(Path(), hospital), SPEC).warnings]
 
 
 def test_an_approval_expires(hospital: HospitalSettings) -> None:
