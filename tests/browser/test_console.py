@@ -1,96 +1,41 @@
 """A hospital's console in Chromium, on a real site's files."""
 
+import json
 import re
-import zipfile
+import time
 from collections.abc import Iterator
-from dataclasses import dataclass
 from pathlib import Path
 from typing import get_args
 
 import pytest
-from playwright.sync_api import Page, expect
+from playwright.sync_api import expect
 
 from collegium.common.machine.api.app import create_app
 from collegium.common.machine.api.store import ApiStore
-from collegium.common.machine.api.tokens import Scope, TokenRequest
+from collegium.common.machine.api.tokens import Scope
 from collegium.common.system.files import write_private
 from contracts.api.lifecycle import Offer, OfferList, Wait, WaitCause
-from contracts.task import TaskSpec
 from deploy.consortium.deployed.ports import reserve_port
-from tests.browser.chromium import NARROW, WIDE, Tabs, served, violations
+from tests.browser.chromium import NARROW, Tabs, served
+from tests.browser.console import Console
 from tests.oidc.provider import CLIENT_SECRET, running_provider
 from tests.support.kind_data import make_table
 from tests.support.kind_tasks import DraftedTask, Site
 from tests.support.local_world import make_world
 from tests.support.node_settings import set_settings
+from tests.support.operator_api import run_jobs_in_threads
 from tests.support.protocol_examples import TERMS
 from tests.support.replies import decode_success
 from tests.support.task_specs import build_final_model, changed
 from tier_local.hospital.api import API
 from tier_local.hospital.own_models import personalize
 from tier_local.hospital.review import review_task
+from tier_local.learning.data.records import hash_record_files
 from tier_local.site.offers import Inbox
-from tier_local.site.policy.approval import store_offered_task
+from tier_local.site.policy.approval import approve_task
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 PURPOSE, MARKUP = "Predict sepsis on admission.", "<img src=x onerror=alert(1)>"
-JOB_TIMEOUT_MS = 300_000
-
-
-@dataclass
-class Console:
-    site: Site
-    page: Page
-
-    def sign_in(self, scope: Scope) -> None:
-        token = ApiStore(self.site.hospital.file).create_token(TokenRequest(name="staff", scope=scope))
-        self.page.get_by_label("API token").fill(token.secret)
-        self.press("Sign in")
-        expect(self.page.locator("h1")).to_have_text("Inbox")
-
-    def offer(self, spec: TaskSpec) -> str:
-        store_offered_task(self.site.home / "state", spec)
-        return spec.digest
-
-    def press(self, name: str) -> None:
-        self.page.get_by_role("button", name=name, exact=True).click()
-
-    def visit(self, name: str) -> None:
-        self.page.get_by_role("link", name=name, exact=True).click()
-        expect(self.page.locator("h1")).to_contain_text(name)
-
-    def unfold(self, title: str) -> None:
-        self.page.locator("summary", has_text=title).click()
-
-    def count_printed_pages(self) -> int:
-        return len(re.findall(rb"/Type\s*/Page\b", self.page.pdf(format="A4")))
-
-    def read_printout(self) -> str:
-        self.page.emulate_media(media="print")
-        text = self.page.locator("main").inner_text()
-        self.page.emulate_media(media="null")
-        return text
-
-    def download(self, button: str) -> list[str]:
-        """Press a button, and return the names in the archive that the browser saves."""
-        with self.page.expect_download(timeout=JOB_TIMEOUT_MS) as started:
-            self.press(button)
-        return zipfile.ZipFile(started.value.path()).namelist()
-
-    def await_job(self, text: str) -> None:
-        expect(self.page.locator("main")).to_contain_text(text, timeout=JOB_TIMEOUT_MS)
-
-    def check(self, *texts: str) -> None:
-        """Assert that the page has these texts and no patient, and is accessible in both layouts."""
-        for text in texts:
-            expect(self.page.locator("main")).to_contain_text(text)
-        assert not any(each in self.page.content() for each in ("P1-", "undefined", "NaN", "[object"))
-        for viewport, scheme in ((NARROW, "dark"), (WIDE, "light")):
-            self.page.set_viewport_size(viewport)
-            self.page.emulate_media(color_scheme=scheme)
-            expect(self.page.locator("html")).to_have_attribute("data-bs-theme", scheme)
-            assert violations(self.page) == []
-            assert self.page.evaluate("document.documentElement.scrollWidth <= innerWidth")
 
 
 @pytest.fixture(scope="module")
@@ -211,7 +156,7 @@ def test_an_operator_sees_what_happened_and_pauses(console: Console, task: Draft
     console.visit("Data sets")
     console.check("400", "lactate")
     console.visit("Budget and egress")
-    console.check(f"{hospital.read_privacy_budget().tasks[0].epsilon:.2f} of 8", "adapter")
+    console.check(f"{hospital.read_privacy_budget().tasks[0].epsilon:.2f} of 8", "adapter", "epsilon")
     expect(console.page.locator("tbody th").last).to_have_text("1")
     console.visit("Results")
     console.check(task.spec.initial_adapter_digest, f"{result.models['personalized']['loss_nats']:.3f}")
@@ -222,6 +167,9 @@ def test_an_operator_sees_what_happened_and_pauses(console: Console, task: Draft
     console.press("Pause the site")
     console.check("Resume the site")
     assert "paused" in hospital.read_status().problems
+    console.visit("Inbox")
+    assert str(console.site.home) not in console.page.content()
+    console.page.get_by_role("link", name="Resume the site").click()
     console.press("Resume the site")
     expect(console.page.get_by_role("button", name="Pause the site")).to_be_visible()
     assert "paused" not in hospital.read_status().problems
@@ -239,29 +187,48 @@ def test_a_single_hospital_takes_a_lora_task_from_offer_to_download(console: Con
     console.check("random-llama", "consortium's terms")
     page.get_by_label("base model's publisher").check()
     console.press("Review the approval")
-    console.press("Waive differential privacy")
-    expect(page.get_by_role("button", name="Approve", exact=True)).to_be_visible()
-    assert "consortium's terms" in console.read_printout()
-    assert console.count_printed_pages() <= 2
-    console.press("Approve")
+    console.press("Waive differential privacy and approve")
     console.await_job("Next step")
-    page.get_by_label("Records", exact=True).set_input_files(world.hospital(1) / "train.jsonl")
-    console.press("Upload the records")
+    page.get_by_role("link", name="Upload the records").click()
+    console.upload("letters.jsonl", (world.hospital(1) / "train.jsonl").read_text())
+    console.press("Register the records")
     console.await_job("200 records are registered")
-    console.press("Done")
+    page.get_by_role("link", name="Done").click()
     expect(page.locator("h1 .tag")).to_have_text("Ready")
     assert hospital.read_policy().grants[digest].dataset == "letters"
-    assert console.count_printed_pages() <= 2
+    disclosure = hospital.get_protection("letters").describe_waiver().disclosure[0]
+    printout = console.read_printout()
+    for text in (
+        "north",
+        "(staff)",
+        time.strftime("%Y-%m-%d", time.gmtime()),
+        digest,
+        disclosure,
+        *TERMS.describe(),
+    ):
+        assert text in printout
 
     decode_success(console.site.deliver(spec, build_final_model(spec)))
     console.visit("Results")
-    assert "adapter_model.safetensors" in console.download("Download the shared model")
+    name, delivered = console.download("Download the consortium's model")
     console.press("Compare with training alone")
     console.await_job("Trained here alone")
     console.check("Shared model")
-    assert "adapter_model.safetensors" in console.download("Download the personalized model")
+    console.visit("letters")
+    console.press("Refuse")
+    console.press("Refuse the task")
+    expect(page.locator("h1 .tag")).to_have_text("Refused")
+    console.visit("Results")
+    own_name, own = console.download("Download your adjusted model")
+    assert (name, own_name) == ("letters-consortium.zip", "letters-north-shared.zip")
+    assert "adapter_model.safetensors" in own.namelist()
+    again = console.download("Download the consortium's model")[1]
+    assert again.read("README.md") == delivered.read("README.md") != own.read("README.md")
+    console.press("Delete the models")
+    console.press("Delete the models of letters")
+    console.check("A model appears here")
     log = ApiStore(hospital.file).list_events(None, 99).items
-    assert sum(each.operation.startswith("download") and each.outcome == "done" for each in log) == 2
+    assert sum(each.operation.startswith("download") and each.outcome == "done" for each in log) == 3
 
 
 def test_staff_sign_in_at_their_provider(console: Console, task: DraftedTask) -> None:
@@ -292,14 +259,160 @@ def test_staff_sign_in_at_their_provider(console: Console, task: DraftedTask) ->
     assert (store.list_tokens(), page.evaluate("sessionStorage.length")) == ([], 0)
 
 
-def test_a_wide_table_prints_on_two_pages(console: Console, task: DraftedTask) -> None:
+def test_the_print_has_every_column_of_a_wide_table(console: Console, task: DraftedTask) -> None:
     column = {"type": "number", "unit": "mmol/L", "description": "The first value after admission"}
     console.sign_in(Scope.REVIEW)
-    for width in (30, 100):
-        names = [f"laboratory_value_{number}" for number in range(width)]
-        data = task.spec.data.model_dump(mode="json") | {"inputs": names, "subgroups": {}}
-        data["dictionary"] = dict.fromkeys(names, column)
-        spec = changed(task.spec, name=f"wide-{width}", data=data, privacy=None)
-        console.page.goto(f"/#/tasks/{console.offer(spec)}")
-        expect(console.page.locator("h1")).to_contain_text(spec.name)
-        assert console.count_printed_pages() == 2
+    names = [f"laboratory_value_{number}" for number in range(100)]
+    data = task.spec.data.model_dump(mode="json") | {"inputs": names, "subgroups": {}}
+    data["dictionary"] = dict.fromkeys(names, column)
+    console.page.goto(f"/#/tasks/{console.offer(changed(task.spec, name='wide', data=data, privacy=None))}")
+    expect(console.page.locator("h1")).to_contain_text("wide")
+    assert console.read_printout().count(column["description"]) == len(names)
+
+
+def write_german_export(rows):
+    """Return a table as a German spreadsheet saves it, with the age in months."""
+    lines = ["Patient_ID;Alter;lactate;ward;label"]
+    for row in rows:
+        cells = [row["patient_id"], round(12 * row["age"]), row["lactate"] or "", row["ward"]]
+        label = {"yes": "ja", "no": "nein"}.get(row["label"], row["label"])
+        lines.append(";".join(map(str, [*cells, label])).replace(".", ","))
+    return "\n".join(lines)
+
+
+def test_an_upload_is_checked_mapped_and_replaced(console, task, monkeypatch):
+    run_jobs_in_threads(monkeypatch)
+    page, folder = console.page, console.site.home / "records/stays"
+    rows, before = make_table(300, 1), hash_record_files(folder)
+    console.sign_in(Scope.POLICY)
+    console.visit("Data sets")
+    page.get_by_role("link", name="Replace the records").click()
+    console.upload("Export März.csv", write_german_export([*rows, rows[0] | {"label": "offen"}]))
+    expect(page.get_by_role("alert")).to_contain_text("Export März.csv")
+
+    console.unfold("Columns, labels and units")
+    page.get_by_label("age", exact=True).fill("Alter")
+    console.check_file()
+    expect(page.get_by_role("alert")).to_contain_text("Translations")
+    settings = {
+        name: page.get_by_role("group", name=f"Column {name}") for name in ("age", "lactate", "label")
+    }
+    for group in settings.values():
+        group.locator("summary").click()
+    settings["age"].get_by_label("Factor").fill(str(1 / 12))
+    settings["lactate"].get_by_label("Decimal mark").select_option(",")
+    settings["label"].get_by_label("Translations").fill("ja = yes\nnein = no")
+    console.check_file()
+    console.check("300 of 301", "age: Alter", "yes: 120", "line 302")
+    assert hash_record_files(folder) == before
+    console.press("Replace the records")
+    console.await_job("300 records are registered")
+    stored = [each.fields for each in console.site.hospital.open_records(folder).read_all()]
+    assert sorted(each["age"] for each in stored) == pytest.approx(
+        sorted(each["age"] for each in rows), abs=0.05
+    )
+
+    console.visit("Data sets")
+    console.unfold("The check of Export März.csv")
+    expect(page.get_by_text("line 302")).to_be_visible()
+
+
+def test_an_extract_of_five_rows_is_not_registered(console, task, monkeypatch):
+    run_jobs_in_threads(monkeypatch)
+    console.site.approve(spec := changed(task.spec, name="later"), "later")
+    console.site.hospital.change_policy({"min_records": 20}, None)
+    console.sign_in(Scope.OPERATE)
+    console.page.goto(f"/#/records/{spec.digest}")
+    console.upload("extract.jsonl", "\n".join(map(json.dumps, make_table(5))))
+    console.check("cannot be registered", "5 of 5")
+    expect(console.page.get_by_role("button", name="Register the records")).to_have_count(0)
+    assert not (console.site.home / "records/later").exists()
+
+
+def test_a_decision_changes_what_was_changed_unless_somebody_was_faster(console, task, monkeypatch):
+    run_jobs_in_threads(monkeypatch)
+    page, site, digest = console.page, console.site, task.spec.digest
+    site.run("approve", digest, "--days=3", "--yes")
+    before = site.hospital.read_policy().grants[digest]
+    console.sign_in(Scope.REVIEW)
+    console.visit(task.spec.name)
+    console.unfold("More options")
+    page.get_by_label("Voting").uncheck()
+    page.get_by_label("Days").fill("99999")
+    console.unfold("More options")
+    console.press("Review the approval")
+    expect(page.get_by_label("Days")).to_be_focused()
+    page.get_by_label("Days").fill("")
+    page.get_by_label("Rounds").fill("3")
+    console.press("Review the approval")
+    expect(page.locator(".changes dt")).to_have_text(["Uses", "Rounds"])
+    console.check("1000 → 3")
+    console.press("Approve")
+    console.await_job("(staff)")
+    after = site.hospital.read_policy().grants[digest]
+    assert (after.expires_unix_s, "evaluate" in after.uses) == (before.expires_unix_s, False)
+
+    console.press("Review the approval")
+    expect(page.get_by_role("button", name="Approve", exact=True)).to_be_visible()
+    site.run("refuse", digest)
+    console.press("Approve")
+    console.press("Show the current decision")
+    expect(page.locator("h1 .tag")).to_have_text("Refused")
+
+
+def test_a_waiver_comes_with_its_approval_and_can_be_revoked(console, task, monkeypatch):
+    run_jobs_in_threads(monkeypatch)
+    page, hospital = console.page, console.site.hospital
+    console.offer(changed(task.spec, name="plain", privacy=None))
+    console.sign_in(Scope.POLICY)
+    console.visit("plain")
+    console.press("Review the approval")
+    console.press("Back")
+    assert not hospital.read_policy().get_dataset("plain").privacy_waived
+    console.press("Review the approval")
+    console.press("Waive differential privacy and approve")
+    console.await_job("with differential privacy waived")
+    console.visit("Inbox")
+    page.get_by_role("link", name="See or revoke the waiver").click()
+    console.press("Revoke the waiver")
+    console.check("Waived")
+    console.press("Require differential privacy")
+    expect(page.get_by_text("Waived")).to_have_count(0)
+    assert not hospital.read_policy().get_dataset("plain").privacy_waived
+
+
+def test_an_operator_withdraws_patients(console):
+    def count_records():
+        return console.site.run("dataset")["items"][0]["records"]
+
+    console.sign_in(Scope.OPERATE)
+    console.visit("Withdrawals")
+    console.page.get_by_label("text file").set_input_files(
+        {"name": "a.txt", "mimeType": "text/plain", "buffer": b"P1-7\r\nP1-8\r\nnobody\r\n"}
+    )
+    expect(console.page.get_by_label("identifiers")).to_have_value(re.compile("nobody"))
+    console.press("Show the effects")
+    console.check("no record of 1")
+    assert count_records() == 400
+    console.press("Withdraw and erase")
+    console.check("2 records are erased")
+    assert count_records() == 398
+
+
+def test_the_frame_explains_bad_tokens_outages_and_expiry(console, task):
+    page, hospital, digest = console.page, console.site.hospital, task.spec.digest
+    expired = hospital.read_policy().grants[digest].model_copy(update={"expires_unix_s": 1})
+    approve_task(hospital.settings.policy_file, digest, expired)
+    page.get_by_label("API token").fill("“token”")
+    console.press("Sign in")
+    console.check("not a token")
+    console.sign_in(Scope.REVIEW, "data-protection-officer-of-the-university-hospital")
+    expect(page.locator("main .tag")).to_have_text("Expired")
+    page.set_viewport_size(NARROW)
+    expect(page.get_by_role("button", name="Sign out")).to_be_in_viewport(ratio=1)
+    page.route("**/v1/**", lambda route: route.abort())
+    page.reload()
+    console.check("did not respond")
+    page.unroute("**/v1/**")
+    console.press("Try again")
+    expect(page.locator("h1")).to_have_text("Inbox")

@@ -2,9 +2,14 @@
 const TOKEN = "collegium-token";
 const ATTEMPT = "collegium-sign-in";
 const SESSION = "/console/session";
+const NO_RESPONSE = "The hospital's API did not respond. Reload the page to see the current state.";
 
 export const hasToken = () => sessionStorage.getItem(TOKEN) !== null;
-export const saveToken = (secret) => sessionStorage.setItem(TOKEN, secret);
+export function saveToken(secret) {
+  // No request could carry other characters.
+  if (!/^[!-~]+$/.test(secret)) throw new Error("This is not a token: it has a space, a curly quotation mark or the like. Paste only the token.");
+  sessionStorage.setItem(TOKEN, secret);
+}
 export const forgetToken = () => sessionStorage.removeItem(TOKEN);
 
 // Returns the response, or throws an error with its `status` and `code`. The content is a file or JSON data.
@@ -18,12 +23,13 @@ async function send(url, method = "GET", content = undefined) {
     },
     body: isJson ? JSON.stringify(content) : content,
     // Records and models can take long to transfer.
-    signal: AbortSignal.timeout(content instanceof Blob || url.includes("/export?") ? 3_600_000 : 120_000),
+    signal: AbortSignal.timeout(content instanceof Blob || /\/(export\?|withdrawals)/.test(url) ? 3_600_000 : 120_000),
   }).catch(() => {
-    throw new Error("The hospital's API did not respond. Reload the page to see the current state.");
+    throw new Error(content instanceof Blob ? `${NO_RESPONSE} If the file was changed since you chose it, choose it again.` : NO_RESPONSE);
   });
   if (response.ok) return response;
-  const { detail, code } = await response.json();
+  // A proxy in front of a stopped API responds with a page of its own.
+  const { detail, code } = await response.json().catch(() => ({ detail: NO_RESPONSE }));
   throw Object.assign(new Error(detail), { status: response.status, code });
 }
 

@@ -1,16 +1,21 @@
 // Sign-in, navigation and the frame around the pages. The API enforces scopes; pages only hide what it refuses.
 import { call, endSession, forgetToken, goToProvider, hasProvider, hasToken, returnFromProvider, saveToken } from "./api.js";
-import { datasets, inbox, privacy, site } from "./pages.js";
+import { datasets } from "./datasets.js";
+import { inbox, privacy, site } from "./pages.js";
 import { results } from "./results.js";
 import { review } from "./review.js";
 import { action, body, el, errorNote, field, fill } from "./ui.js";
+import { upload } from "./upload.js";
+import { withdrawals } from "./withdrawals.js";
 
 const PAGES = new Map([
   ["", { load: inbox, label: "Inbox" }],
   ["tasks", { load: review }],
+  ["records", { load: upload }],
   ["datasets", { load: datasets, label: "Data sets" }],
+  ["withdrawals", { load: withdrawals, label: "Withdrawals", hiddenFrom: ["review", "read"] }],
   ["privacy", { load: privacy, label: "Budget and egress" }],
-  ["results", { load: results, label: "Results", hiddenFrom: "review" }],
+  ["results", { load: results, label: "Results", hiddenFrom: ["review"] }],
   ["site", { load: site, label: "Status and pause" }],
 ]);
 const brand = () => el("a.brand", { href: "#/" }, el("img", { src: "/console/mark.svg", width: 28, height: 28, alt: "" }), "Collegium");
@@ -19,8 +24,12 @@ let latest = 0;
 async function signIn(error) {
   const onsubmit = (event) => {
     event.preventDefault();
-    saveToken(new FormData(event.target).get("token").trim());
-    refresh();
+    try {
+      saveToken(new FormData(event.target).get("token").trim());
+      refresh();
+    } catch (invalid) {
+      fill(errors, errorNote(invalid.message));
+    }
   };
   const errors = el("div", error && errorNote(error.message));
   // A token must work even if single sign-on does not.
@@ -37,7 +46,7 @@ async function signIn(error) {
 }
 
 function buildSidebar(token, current) {
-  const links = [...PAGES].filter(([, page]) => page.label && page.hiddenFrom !== token.scope);
+  const links = [...PAGES].filter(([, page]) => page.label && !page.hiddenFrom?.includes(token.scope));
   const signOut = async () => {
     // The tab forgets the token even if the API cannot revoke it.
     if (token.is_session) await endSession().catch(() => {});
@@ -64,7 +73,10 @@ async function refresh(signInError) {
   } catch (error) {
     // What was pasted may be some other secret.
     if (error.status === 401 && number === latest) forgetToken();
-    page = token ? { title: "This page cannot be shown", content: errorNote(error.message) } : await signIn(error.status === 401 ? new Error("This token is unknown, expired or revoked.") : error);
+    if (error.status === 401) token = null;
+    page = error.status === 401
+      ? await signIn(new Error("This token is unknown, expired or revoked."))
+      : { title: "This page cannot be shown", content: [errorNote(error.message), el("button.btn", { onclick: () => refresh() }, "Try again")] };
   }
   // A slow page must not replace one that was opened after it.
   if (number !== latest) return;
@@ -76,7 +88,7 @@ async function refresh(signInError) {
   scrollTo(0, 0);
 }
 
-// A printout has the folded sections too, except those that are marked `.screen-only`.
+// A printout has the folded sections too.
 let unfolded = [];
 addEventListener("beforeprint", () => {
   unfolded = [...document.querySelectorAll("details:not([open])")];

@@ -1,6 +1,6 @@
 // Each page reads the API, and returns its title, its lead and its content.
 import { call, listAll } from "./api.js";
-import { action, body, card, describeOwnWait, el, empty, facts, formatCount, formatGib, formatTime, getOwnCause, listWaits, note, stateTag, table, tag } from "./ui.js";
+import { action, body, card, describeOwnWait, el, empty, facts, fold, formatCount, formatGib, formatTime, listWaits, mayOperate, note, stateTag, table } from "./ui.js";
 
 const PROBLEMS = {
   not_connected: "The site is not connected to its network.",
@@ -23,6 +23,12 @@ const EVENTS = {
   retry: () => "Reused a charge under which nothing was sent",
   unmasking: (entry) => `Let the server unmask a sum over ${entry.cohort.join(", ")}`,
 };
+const TERMS = [
+  ["ε (epsilon)", "The most that results can reveal about one patient, in the worst case. Smaller protects better. It grows with each result that leaves, and the site refuses work that would exceed the limit."],
+  ["δ (delta)", "Roughly, the chance that this limit does not hold. 1e-5 is one in 100,000."],
+  ["Steps left", "The training steps that the task may still take here before its ε is spent."],
+  ["Highest total", "The ε of the patient who took part in the most private work. A patient's budget never renews."],
+];
 
 export function linkTask(tasks, digest) {
   // An author can give two tasks the same name.
@@ -33,8 +39,9 @@ export function linkTask(tasks, digest) {
 
 const listProblems = (status) => [...status.problems, ...(status.warnings ?? [])].map((code) => note("warn", PROBLEMS[code] ?? code));
 
-export async function inbox() {
-  const [tasks, status] = await Promise.all([listAll("tasks"), call("status")]);
+export async function inbox({ token }) {
+  const [tasks, status, policy] = await Promise.all([listAll("tasks"), call("status"), call("policy")]);
+  const waived = Object.keys(policy.datasets).filter((name) => policy.datasets[name].privacy_waived);
   const decided = tasks.filter((task) => task.state !== "offered").map((task) => [
     linkTask(tasks, task.spec_digest),
     [stateTag(task), el("div", describeOwnWait(task))],
@@ -49,33 +56,10 @@ export async function inbox() {
     lead: `The tasks that the network ${status.network} has offered to ${status.name}.`,
     content: [
       listProblems(status),
+      status.problems.includes("paused") && mayOperate(token) && el("p", el("a.btn.btn-primary", { href: "#/site" }, "Resume the site")),
+      waived.length > 0 && note("warn", `Differential privacy is waived for ${waived.join(", ")}. `, el("a", { href: "#/datasets" }, "See or revoke the waiver")),
       card("Waiting for a decision", offers.length ? el("ul.rows", offers) : empty("No task is waiting.")),
       decided.length > 0 && card("Decided", table("Decided tasks", ["Task", "State", "Waiting for", "Data set", "Expires"], decided)),
-    ],
-  };
-}
-
-export async function datasets() {
-  const [found, tasks] = await Promise.all([listAll("datasets"), listAll("tasks")]);
-  const describeCheck = (check) => [
-    ["Checked", `${formatTime(check.time_unix_s)}, for ${check.task_name}`],
-    ["Stored columns", check.columns.join(", ") || "Text"],
-    ["Rejected rows", formatCount(check.rejected_rows)],
-    ["Dictionary warnings", formatCount(check.warnings)],
-  ];
-  const waiting = tasks.filter((task) => getOwnCause(task) === "no_records");
-  return {
-    title: "Data sets",
-    lead: found.length ? "What is registered, and which tasks use it. Counts include withdrawn records." : "No data set is registered.",
-    content: [
-      waiting.map((task) => note("warn", `${task.name ?? task.spec_digest} is approved for ${task.grant.dataset}, which has no records yet.`)),
-      found.map((each) => card(each.name, body(facts([
-        ["Records", formatCount(each.records)],
-        ["Patients", [each.patients ? formatCount(each.patients) : "No patient column", each.one_row_per_person && "; declared as one row per person"]],
-        ["Differential privacy", each.privacy_waived ? tag("Waived", "warn") : tag("Required", "good")],
-        ["Tasks", each.tasks.length ? each.tasks.map((digest) => el("div", linkTask(tasks, digest))) : "None"],
-        ...(each.check ? describeCheck(each.check) : [["Checked", "The site has no check of these files."]]),
-      ])))),
     ],
   };
 }
@@ -93,6 +77,7 @@ export async function privacy({ argument: cursor }) {
       budget.needs_recovery && note("bad", "These values come from a backup. Private tasks are refused until the budget is recovered."),
       budget.unprotected_releases > 0 && note("warn", `${budget.unprotected_releases} result(s) were sent without differential privacy. No ε covers them.`),
       accounts.length > 0 && card("Budget by task", table("Budget by task", ["Task", "Data set", "ε spent", "δ", "Steps left"], accounts)),
+      accounts.length > 0 && card("What the numbers mean", body(facts(TERMS))),
       card("Egress log",
         events.length ? table("Egress log", ["Row", "Time", "Task", "Event"], events) : empty("The log is empty."),
         log.next_cursor && el("div.card-footer", el("a", { href: `#/privacy/${log.next_cursor}` }, "Older rows"))),
@@ -116,6 +101,7 @@ export async function site({ token, refresh }) {
   // Pausing must stay possible when the status cannot be read.
   const status = await call("status").catch((error) => ({ problems: [error.message] }));
   const isPaused = status.problems.includes("paused");
+  const log = token.scope === "review" ? null : await call("log?limit=20").catch(() => null);
   const errors = el("div");
   const toggle = async () => {
     const { problems } = await call("pause", isPaused ? "DELETE" : "PUT");
@@ -130,8 +116,9 @@ export async function site({ token, refresh }) {
       card("Pause", body(
         el("p", "A pause stops all work, even within a round. Approvals stay as they are."),
         errors,
-        ["operate", "policy"].includes(token.scope)
+        mayOperate(token)
           ? action(isPaused ? "button.btn.btn-primary" : "button.btn.bad", isPaused ? "Resume the site" : "Pause the site", errors, toggle)
-          : el("p.muted", "Pausing and resuming need an operate or a policy token.")))),
+          : el("p.muted", "Pausing and resuming need an operate or a policy token."))),
+      log?.lines.length > 0 && card("The site's log", body(fold("Why the site last refused or failed", log.lines.toReversed().map((line) => el("p.log", line)))))),
   };
 }

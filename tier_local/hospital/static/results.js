@@ -1,7 +1,7 @@
 // The final models: how they do on this hospital's patients, and their download.
-import { download, find, listAll, runJob } from "./api.js";
+import { call, download, find, listAll, runJob } from "./api.js";
 import { linkTask } from "./pages.js";
-import { action, body, capitalize, card, el, errorNote, facts, fold, formatCount, note, table } from "./ui.js";
+import { action, body, capitalize, card, confirmation, el, errorNote, facts, fold, formatCount, note, table } from "./ui.js";
 
 const MODELS = { base: "Before training", alone: "Trained here alone", shared: "Shared model", personalized: "Personalized here" };
 // Each metric's name, and 1 if higher is better, -1 if lower is.
@@ -69,38 +69,51 @@ function compare(result) {
   ];
 }
 
-function buildActions(task, isCompared, isOutdated, refresh) {
+function describeModels(task, model, result, { token, refresh }) {
   const path = `tasks/${task.spec_digest}`;
   const status = el("div");
-  const save = (model) => async (report) => {
-    const address = `${path}/export?adapter=${model}`;
+  const isAllowed = token.scope === "policy";
+  const isOutdated = model && result && result.adapter_digests.shared !== model.digest;
+  const save = (selector, text, adapter, name) => action(selector, text, status, async (report) => {
+    const address = `${path}/export?adapter=${adapter}`;
     await runJob(report, address, "POST");
     report("downloading");
-    await download(address, `${task.name}-${model}.zip`);
-  };
+    await download(address, `${task.name}-${name}.zip`);
+  });
+  const saveOwn = (text, adapter) => save("button.btn", text, adapter, `${task.party_name}-${adapter}`);
   const personalize = (report) => runJob(report, `${path}/personalization`, "POST").then(refresh);
+  const mayCompare = isAllowed && task.grant && model && (!result || isOutdated);
   return [
-    el("div.actions.field",
-      action("button.btn.btn-primary", "Download the shared model", status, save("shared")),
-      isCompared && action("button.btn", "Download the personalized model", status, save("personalized")),
-      (!isCompared || isOutdated) && action("button.btn", "Compare with training alone", status, personalize)),
+    model && [
+      el("h3", "The consortium's model"),
+      el("p", model.protection),
+      fold("The model's digest", facts([["To compare with the dashboard", el("code", model.digest)]])),
+      isAllowed && el("div.field", save("button.btn.btn-primary", "Download the consortium's model", "consortium", "consortium")),
+    ],
+    (result || mayCompare) && el("h3", "Your hospital's own models"),
+    isOutdated && note("warn", "These are built on another model than the network has last delivered."),
+    result && [
+      el("p", "They were fitted to your records without noise, so no differential privacy covers them. Protect them like the records. "
+        + "Your shared model is the consortium's, adjusted to your patients."),
+      compare(result),
+      isAllowed && el("div.actions.field", saveOwn("Download your adjusted model", "shared"), saveOwn("Download your personalized model", "personalized")),
+    ],
+    mayCompare && el("div.field",
+      action("button.btn", "Compare with training alone", status, personalize),
+      el("small", "The comparison trains on your records for about as long as the task did. Nothing is sent.")),
     status,
-    el("small", isCompared
-      ? "The comparison has fitted these models to your records without noise. Keep them in the hospital."
-      : "The comparison trains on your records for about as long as the task did. Nothing is sent."),
+    isAllowed
+      ? el("div.actions.spaced", confirmation("Delete the models", "The consortium's model and your own ones are deleted from this site.",
+        `Delete the models of ${task.name}`, () => call(`${path}/model`, "DELETE").then(refresh)))
+      : el("p.muted", "Comparing, downloading and deleting need the scope policy."),
   ];
 }
 
-async function describeResult(task, tasks, { token, refresh }) {
+async function describeResult(task, tasks, context) {
   const title = linkTask(tasks, task.spec_digest);
   try {
     const [model, result] = await Promise.all(["model", "comparison"].map((part) => find(`tasks/${task.spec_digest}/${part}`)));
-    const isOutdated = model && result && result.adapter_digests.shared !== model.digest;
-    return (model || result) && card(title, body(
-      isOutdated && note("warn", "The comparison and the downloads are of another model than the network has last delivered."),
-      result ? compare(result) : el("p.lead", "The shared model has arrived."),
-      model && fold("The model's digest", facts([["To compare with the dashboard", el("code", model.digest)]])),
-      token.scope === "policy" ? buildActions(task, result !== null, isOutdated, refresh) : el("p.muted", "Comparing and downloading need the scope policy.")));
+    return (model || result) && card(title, body(describeModels(task, model, result, context)));
   } catch (error) {
     return card(title, body(errorNote(error.message)));
   }

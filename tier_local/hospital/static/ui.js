@@ -1,4 +1,5 @@
 // Elements with the dashboard's classes. Strings only ever become text nodes: a task's text is untrusted.
+import { reword } from "./words.js";
 
 const SHAPES = ["svg", "line", "circle", "text"];
 const toNodes = (children) => children.flat(Infinity).filter((child) => child || child === 0);
@@ -22,7 +23,7 @@ export const formatGib = (bytes) => `${(bytes / 2 ** 30).toFixed(1)} GiB`;
 export const formatCount = (count) => count.toLocaleString("en");
 export const tag = (text, tone) => el(`span.tag.${tone}`, text);
 export const note = (tone, ...content) => el(`div.note.${tone}`, content);
-export const errorNote = (message) => el("div.note.bad", { role: "alert" }, message);
+export const errorNote = (message) => el("div.note.bad", { role: "alert" }, reword(message));
 export const body = (...content) => el("div.card-body", content);
 export const empty = (text) => el("div.card-body.muted", text);
 export const card = (title, ...content) => el("section.card", el("div.card-header", el("h2", title)), content);
@@ -61,20 +62,25 @@ const CAUSES = {
   undelivered: "has not received the final model",
   working: "is working",
 };
-export const capitalize = (text) => text[0].toUpperCase() + text.slice(1);
+export const capitalize = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+export const mayOperate = (token) => ["operate", "policy"].includes(token.scope);
+export const isExpired = ({ grant }) => grant !== null && grant.expires_unix_s * 1000 <= Date.now();
 
 // Why this hospital cannot work on the task, even if the task goes on without it.
 export const getOwnCause = ({ parts }) => parts[0].waits[0]?.cause;
 
 export function stateTag(task) {
   const { state, round } = task;
+  if (state !== "finished" && isExpired(task)) return tag("Expired", "warn");
   const tone = { offered: "live", refused: "neutral", finished: "neutral" }[state] ?? (getOwnCause(task) ? "warn" : "good");
   return tag(state === "in_round" ? `In round ${round}` : capitalize(state), tone);
 }
 
 export function describeOwnWait(task) {
   const cause = getOwnCause(task);
-  return cause && cause !== "decision" && [`This hospital ${CAUSES[cause]}. `, task.remedy && el("small", `${capitalize(task.remedy)}.`)];
+  const toStatus = { paused: "Go to Status and pause", failed: "See the site's log" }[task.remedy?.includes("site's log") ? "failed" : cause];
+  const remedy = toStatus ? el("a", { href: "#/site" }, toStatus) : task.remedy && el("small", `${capitalize(reword(task.remedy))}.`);
+  return cause && cause !== "decision" && [`This hospital ${CAUSES[cause]}. `, remedy];
 }
 
 export const listWaits = ({ waits }) => waits.map(({ party, name, cause, since_unix_s: since }) =>
@@ -87,14 +93,19 @@ export function table(label, columns, rows) {
   return el("div.table-responsive", { tabindex: 0, role: "group", "aria-label": label }, el("table.table.stacks", head, el("tbody", lines)));
 }
 
-export const field = (name, label, hint, attributes) =>
+// A browser cannot point at an invalid field while it is folded away.
+function unfold({ target }) {
+  for (let section = target.closest("details"); section; section = section.parentElement.closest("details")) section.open = true;
+}
+
+export const field = (name, label, hint, attributes, control = "input") =>
   el("div.field",
     el("label.form-label", { for: name }, label),
-    el("input.form-control", { id: name, name, required: true, autocomplete: "off", "aria-describedby": `${name}-hint`, ...attributes }),
+    el(`${control}.form-control`, { id: name, name, required: true, autocomplete: "off", oninvalid: unfold, "aria-describedby": `${name}-hint`, ...attributes }),
     el("small", { id: `${name}-hint` }, hint));
 
-export const choice = (name, value, checked, text, hint) =>
-  el("label.choice", el("input", { type: "checkbox", name, value, checked }), el("span", text, el("small", hint)));
+export const choice = (name, value, checked, text, hint, type = "checkbox") =>
+  el("label.choice", el("input", { type, name, value, checked }), el("span", text, el("small", hint)));
 
 // A button that is disabled while `run(report)` runs. Its progress and any failure go into the element `status`.
 export function action(selector, text, status, run) {
@@ -107,4 +118,14 @@ export function action(selector, text, status, run) {
     button.disabled = false;
   };
   return el(selector, { type: "button", onclick }, text);
+}
+
+// A button for what cannot be undone. It first turns into the `effect`, with a second button that runs it.
+export function confirmation(text, effect, confirmText, run) {
+  const status = el("div");
+  const button = el("button.btn.bad", { type: "button", onclick: () => { button.replaceWith(question); question.focus(); } }, text);
+  const back = () => { question.replaceWith(button); button.focus(); };
+  const question = el("div.confirmation", { tabindex: -1 }, el("p", effect),
+    el("div.actions.field", action("button.btn.bad", confirmText, status, run), el("button.btn", { type: "button", onclick: back }, "Back")), status);
+  return button;
 }
