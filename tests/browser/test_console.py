@@ -320,7 +320,6 @@ def test_an_upload_is_checked_mapped_and_replaced(console, task, monkeypatch):
 def test_an_extract_of_five_rows_is_not_registered(console, task, monkeypatch):
     run_jobs_in_threads(monkeypatch)
     console.site.approve(spec := changed(task.spec, name="later"), "later")
-    console.site.hospital.change_policy({"min_records": 20}, None)
     console.sign_in(Scope.OPERATE)
     console.page.goto(f"/#/records/{spec.digest}")
     console.upload("extract.jsonl", "\n".join(map(json.dumps, make_table(5))))

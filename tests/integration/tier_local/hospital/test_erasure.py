@@ -7,9 +7,13 @@ import pytest
 
 from collegium.common.cli.output import CommandError
 from collegium.common.system.files import partial_path
+from tests.formats.saved_states import load_folder
 from tests.support.kind_data import make_table, write_rows
 from tests.support.kind_tasks import DraftedTask, Site
+from tests.support.paths import REPOSITORY
 from tests.support.replies import decode_success
+from tier_local.hospital.hospital import Hospital
+from tier_local.hospital.registration import list_datasets
 from tier_local.hospital.withdrawal import withdraw
 from tier_local.learning.data.records import hash_record_files, read_records_by_line
 from tier_local.site.erased import ErasedRecords
@@ -99,3 +103,12 @@ def test_line_numbers_keep_their_meaning(site):
         del before[number]
     assert read_records_by_line(file) == before
     site.run("withdraw", "--line", 2, exit_code=2)
+
+
+@pytest.mark.parametrize("release", ["0.2.0", "0.3.0"])
+def test_the_next_withdrawal_erases_what_an_earlier_release_kept(release, tmp_path):
+    home = load_folder(REPOSITORY / "tests/formats/states" / release / "hospital", tmp_path / "site")
+    (before,) = list_datasets(hospital := Hospital.load(home / "hospital.toml"))
+    assert withdraw(hospital, [], [], [], ["somebody else"], dry_run=False).records_erased == 1
+    fewer = {"records": before.records - 1, "patients": before.patients - 1}
+    assert list_datasets(hospital) == [before.model_copy(update=fewer)]
