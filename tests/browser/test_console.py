@@ -175,7 +175,9 @@ def test_an_operator_sees_what_happened_and_pauses(console: Console, task: Draft
     assert "paused" not in hospital.read_status().problems
 
 
-def test_a_single_hospital_takes_a_lora_task_from_offer_to_download(console: Console, tmp_path: Path) -> None:
+def test_a_single_hospital_takes_a_lora_task_from_offer_to_download(
+    console: Console, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     page, hospital, world = console.page, console.site.hospital, make_world(tmp_path, records=200)
     (imports := console.site.home / "import").mkdir()
     (tmp_path / "random-llama").rename(imports / "random-llama")
@@ -208,6 +210,7 @@ def test_a_single_hospital_takes_a_lora_task_from_offer_to_download(console: Con
     ):
         assert text in printout
 
+    run_jobs_in_threads(monkeypatch)
     decode_success(console.site.deliver(spec, build_final_model(spec)))
     console.visit("Results")
     name, delivered = console.download("Download the consortium's model")
