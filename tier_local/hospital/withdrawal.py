@@ -1,7 +1,7 @@
 """Withdrawals of consent: which records they cover, which rounds have used those, and what is erased."""
 
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import asdict, replace
 from itertools import chain
 
@@ -15,6 +15,7 @@ from contracts.job import JobKind
 from tier_local.hospital import own_models
 from tier_local.hospital.erasure import erase_withdrawn
 from tier_local.hospital.hospital import Hospital
+from tier_local.learning.data.disclosure import MIN_PATIENTS, Tally
 from tier_local.learning.data.patient_ids import parse_patient
 from tier_local.learning.data.records import HELDOUT_FILE, TRAINING_FILE, InvalidRecordError, Record
 from tier_local.site.checkpoints import delete_checkpoints
@@ -39,8 +40,9 @@ class WithdrawalReport(BaseModel):
     `records_not_found` counts those that match no readable record of the site, for example because of a typo.
     `patients` also counts those of whom all records in a data set were selected.
     `patients_not_found` counts the patients of whom the site knows no record. Their future ones are excluded.
-    `records_by_dataset` shows a data set that uses other identifiers as 0. `blocked_datasets` name no
-    patients, so the site stops using them until they are registered with a patient column.
+    `records_by_dataset` counts every stored copy, and shows a data set that uses other identifiers as 0.
+    `blocked_datasets` name no patients, so the site stops using them until they are registered with a
+    patient column.
     `personalized_tasks` are those whose own models the hospital built with the records. These are erased.
     `records_erased` also counts earlier withdrawals that were still stored. `unerased_datasets` hold some of
     the records outside the site's folder, where the hospital must erase them itself.
@@ -154,11 +156,22 @@ def _withdraw(
         }
         # A row's hash changes with a task's columns, so all of somebody's rows stand for the person.
         emptied = ledger.find_emptied_patients(selected, datasets.values(), hashes)
-        # Their known records stay withdrawn even if a later export uses other identifiers.
+        people, earlier = emptied.union(by_patient), ledger.withdrawn_hashes()
+        common = _find_common_texts(ledger, datasets.values(), people | earlier) - hashes - earlier
+        # Their other known records stay withdrawn even if a later export uses other identifiers.
         hashes.update(*by_patient.values(), *map(ledger.find_patient_records, emptied))
+        excluded = hashes - common
+        affected = {
+            name: [one for one in each if one.patient in people or ledger.hash_records([one]) <= excluded]
+            for name, each in datasets.items()
+        }
+        # Once somebody's copy of a common text is erased, later uses of that text are other patients'.
+        hashes = excluded.union(
+            *map(ledger.find_patient_records, people - earlier), *map(ledger.hash_records, affected.values())
+        )
         uses, is_own = ledger.find_uses(hashes), hospital.has_own_data_folder()
         # Models from after an erasure have none of its records, so a repeated list leaves them alone.
-        erased_before = ledger.withdrawn_hashes().difference(*(stored.values() if is_own else ()))
+        erased_before = earlier.difference(*(stored.values() if is_own else ()))
         personalized = {
             use.round_info.task_digest
             for use in uses
@@ -167,19 +180,19 @@ def _withdraw(
             and own_models.has_results(hospital, use.round_info.task_digest)
         }
         if not dry_run:
-            ledger.withdraw(hashes | emptied, int(time.time()))
+            ledger.withdraw(excluded | emptied, int(time.time()))
             ledger.withdraw_patients(by_patient, int(time.time()))
             ledger.recall(present, int(time.time()))
     return WithdrawalReport(
         records=len(hashes),
         records_not_found=len(not_found),
         records_never_used=len(hashes.difference(*(use.hashes for use in uses))),
-        patients=len(emptied.union(by_patient)),
+        patients=len(people),
         patients_not_found=sum(not found for found in by_patient.values()),
-        records_by_dataset={name: len(each & hashes) for name, each in stored.items()},
+        records_by_dataset={name: len(each) for name, each in affected.items()},
         blocked_datasets=unnamed if patients else [],
         is_withdrawn=not dry_run,
-        unerased_datasets=[] if is_own else [name for name, each in stored.items() if each & hashes],
+        unerased_datasets=[] if is_own else [name for name, each in affected.items() if each],
         rounds=[
             RoundUse(**asdict(use.round_info), records=len(use.hashes), time_unix_s=use.time_unix_s)
             for use in uses
@@ -195,6 +208,18 @@ def _withdraw(
             for use in consent.find_first_training_uses(uses)
         ],
     )
+
+
+def _find_common_texts(
+    ledger: consent.ConsentLedger, datasets: Iterable[Sequence[Record]], leaving: set[bytes]
+) -> set[bytes]:
+    """Return the hashes of texts such as "No findings", which many remaining patients of a data set have."""
+    common = set[bytes]()
+    for records in datasets:
+        remaining = (each for each in records if each.patient and each.patient not in leaving)
+        tally = Tally((ledger.hash_records([each]).pop(), each.patient) for each in remaining)
+        common.update(each for each, count in tally.count_patients().items() if count >= MIN_PATIENTS)
+    return common
 
 
 def _read_lines(hospital: Hospital, dataset: str | None, name: str, numbers: Sequence[int]) -> list[Record]:

@@ -49,6 +49,8 @@ def _describe_withdrawal(withdrawal: WithdrawalReport) -> Iterator[str]:
     yield f"{withdrawal.records} records; {outcome}."
     if withdrawal.is_withdrawn:
         yield f"{withdrawal.records_erased} stored records are erased. Delete them from your own exports too."
+    else:
+        yield f"{sum(withdrawal.records_by_dataset.values())} stored records would be withdrawn."
     for name in withdrawal.unerased_datasets:
         yield f"Warning: {name} is outside the site's folder, so you must erase the records there yourself."
     if withdrawal.patients:

@@ -17,6 +17,7 @@ from tier_local.common.errors import PolicyRefusalError
 from tier_local.common.files import read_spec
 from tier_local.hospital.api import API
 from tier_local.hospital.hospital import Hospital
+from tier_local.hospital.withdrawal import withdraw
 from tier_local.learning.data.records import (
     HELDOUT_FILE,
     RECORD_FILES,
@@ -121,6 +122,24 @@ def test_withdrawal_covers_a_patients_past_and_future_records(home: Path, task: 
     assert not [
         file for file in home.rglob("*") if file.is_file() and f"MRN{patient}".encode() in file.read_bytes()
     ]
+
+
+def test_withdrawal_leaves_other_patients_their_copies_of_a_common_text(home, task, tmp_path):
+    copies = [f"MRN{number},no findings" for number in range(11)] + ["MRN0,a birth", "MRN1,a birth"]
+    (file := export(tmp_path / "note.csv", 1)).write_text("\n".join([file.read_text(), *copies]))
+    register(home, task, file)
+    hospital = Hospital.load(home / "hospital.toml")
+    assert withdraw(hospital, [], [], [], ["MRN0"], dry_run=True).records_by_dataset == {"default": 6}
+    assert withdraw(hospital, [], [], [], ["MRN0"], dry_run=False).records_erased == 6
+
+    register(home, task, file)
+    with open_ledger(home / "state") as ledger:
+        records = ledger.without_withdrawn(read(home, *RECORD_FILES))
+        ledger.log_use(RoundInfo("notes", DIGEST, 1, DIGEST, "train"), records, 1)
+    texts = [record.messages[0].content for record in records]
+    assert (texts.count("no findings"), texts.count("a birth")) == (10, 0)
+    repeated = withdraw(hospital, [], [], [], ["MRN0"], dry_run=False)
+    assert (repeated.records_erased, repeated.rounds) == (0, [])
 
 
 def test_opt_out_list_is_refused_if_it_could_have_no_effect(home: Path, task: Path, tmp_path: Path) -> None:
