@@ -26,7 +26,9 @@ _FREQUENT = 0.05
 
 def refuse_divided_notes(file: RowFile, layout: Layout) -> None:
     """Raise `InvalidInputError` if a note's text continues in further rows, with its id and a line number."""
-    header, texts = Header(file), _list_read_columns(layout)
+    # A note's rows may each have another of its labels.
+    texts = [name for name in _list_read_columns(layout) if name not in layout.columns.get("labels", ())]
+    header = Header(file)
     keys = [name for name in header.names if _NOTE_KEY.fullmatch(simplify_name(name))]
     parts = [name for name in header.names if _PART_NAME.fullmatch(simplify_name(name))]
     # A key may be that of the part.

@@ -2,7 +2,7 @@
 
 import re
 import unicodedata
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 
 from tier_local.common.errors import InvalidInputError
@@ -55,6 +55,7 @@ def find_units(
     is_alone = are_readings and len(columns) == 1
     sources = {role: _list_unit_columns(header, name, is_alone) for role, name in columns.items()}
     found = {(role, source): dict[str, str]() for role, own in sources.items() for source in own}
+    quantities = set[str]()
     for row in file.rows() if found else ():
         for (role, source), units in found.items():
             with suppress(InvalidRecordError):
@@ -65,10 +66,10 @@ def find_units(
                 # OMOP's concept 0 means that the unit is not mapped.
                 if unit not in ("", "0") and re.match(r"[^\w\[]*[0-9]", value):
                     units.setdefault(normalize_unit(unit), unit)
+                    quantities.update([] if value in ("0", "1") else [role])
     result: dict[str, str] = {}
     for (role, source), units in found.items():
-        is_ward = source.casefold() in _WARD_COLUMNS and 2 * sum(map(is_unit, units.values())) <= len(units)
-        if role in result or is_ward or not units:
+        if role in result or not _are_units(source, units.values(), is_flag=role not in quantities):
             continue
         if len(units) > 1:
             raise InvalidInputError(
@@ -77,6 +78,18 @@ def find_units(
             )
         (result[role],) = units.values()
     return result
+
+
+def _are_units(column: str, values: Collection[str], *, is_flag: bool) -> bool:
+    """Return whether a column that is named like one of units holds neither wards nor amounts."""
+    name = column.casefold()
+    if name.endswith("concept_id") or 2 * sum(is_unit(each) for each in values if each != "1") > len(values):
+        return bool(values)
+    # Numbers in `creatinine_unit` are codes of units, but not those in `alcohol_units` or `unit_cost`.
+    are_amounts = not name.endswith(("unit", "uom", "einheit", "code")) and all(
+        re.fullmatch("[0-9.,]+", each) for each in values
+    )
+    return bool(values) and not (is_flag or are_amounts or name in _WARD_COLUMNS)
 
 
 def _list_unit_columns(header: Header, column: str, is_alone: bool) -> list[str]:

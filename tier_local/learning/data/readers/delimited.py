@@ -13,6 +13,7 @@ from itertools import accumulate, islice
 from typing import Literal, NamedTuple
 
 from tier_local.common.errors import InvalidInputError
+from tier_local.learning.data.cells import NULL_CELLS
 from tier_local.learning.data.readers.headers import SAMPLE_ROWS, TableShape, is_key
 from tier_local.learning.data.readers.text import MAX_CHARACTERS, TextFile
 from tier_local.learning.data.records import InvalidRecordError
@@ -135,7 +136,7 @@ class Dialect:
             return _BROKEN if len(span.cells) < len(self.table.names) else _TOO_WIDE
         # A note's later line can have as many commas as a row.
         is_prose = 0 in self.table.keys and '"' not in span.lines[0] and self._is_prose(span.lines[0])
-        return _BROKEN if is_prose and not is_key(span.cells[0]) else None
+        return _BROKEN if is_prose and not (is_key(span.cells[0]) or span.cells[0] in NULL_CELLS) else None
 
     def _is_prose(self, line: str) -> bool:
         """Return whether a line's first separator is a comma or semicolon between words."""

@@ -33,6 +33,15 @@ def test_one_row_for_each_label_gives_each_patients_whole_set():
     assert read_sets(*rows) == ["E11; Pain, chronic", "I10", "J44"]
 
 
+def test_numbered_labels_of_a_note_are_not_its_parts():
+    rows = [
+        {"mrn": 1, "note_id": 7, "seq_num": at, "text": "a note", "dx": label}
+        for at, label in enumerate(["Heart failure", "Acute gout"])
+    ]
+    layout = ConversationLayout.detect(*open_tables(rows), {"prompt": "text", "labels": "dx"})
+    assert layout.label_sets.merged == {1: ["Acute gout", "Heart failure"]}
+
+
 def test_a_note_in_several_rows_is_refused():
     def detect(*notes):
         rows = [

@@ -229,3 +229,8 @@ def test_a_workbook_with_a_huge_cell_is_refused(tmp_path: Path) -> None:
     parts = {"xl/workbook.xml": b"", "xl/sharedStrings.xml": b"<si><t>" + b"a" * (18 << 20)}
     with pytest.raises(InvalidInputError, match="a cell of more than"):
         read_fields(tmp_path, zipped(b"", **parts))
+
+
+def test_a_row_may_begin_with_a_missing_value_before_a_comma_and_a_space(tmp_path):
+    (file := tmp_path / "rows.csv").write_text("age, sex\n" + "61, F\n" * 9 + "NA, M\n")
+    assert list(RowFile.detect(file).rows())[-1].fields == {"age": None, "sex": "M"}

@@ -53,6 +53,20 @@ def test_a_column_of_units_must_agree_with_itself_and_with_the_task():
         task.check(measure(lambda _: "g/L"))
 
 
+def test_wards_and_amounts_are_no_units():
+    columns = {
+        "platelets": lambda n: 20 + n % 70,
+        "platelets_units": lambda n: n % 4,
+        "cost": lambda n: 100 + n % 60,
+        "unit_cost": lambda n: 1.5 + n % 7,
+        "icu": lambda n: n % 2,
+        "icu_unit": lambda n: (None, "MICU", None, "SICU")[n % 4],
+    }
+    assert set(draft(make_rows(**columns)).spec.data.inputs) == {"age", *columns}
+    with pytest.raises(InvalidInputError, match="2 different units"):
+        draft(make_rows(urea=lambda n: 2 + n % 30, urea_unit=lambda n: 1 + n % 2))
+
+
 def test_readings_of_one_concept_in_two_units_are_refused(tmp_path):
     rows = [
         {"person_id": n, "time": f"2026-01-05 {hour:02d}:00", "value_as_number": 90 + hour + n}
