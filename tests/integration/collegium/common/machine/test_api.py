@@ -68,6 +68,7 @@ def client(file: Path) -> TestClient:
                 "approve_plugin",
                 "approve_task",
                 "change_policy",
+                "delete_models",
                 "forecast_task",
                 "waive_privacy",
                 "personalize_model",
