@@ -53,7 +53,7 @@ export function buildMapping(wanted) {
         field(keyOf(index)("name"), column.role, hint, { required: false, list: "found-columns", placeholder: "Found by its name" }),
         (column.is_number || column.may_be_absent || column.categories.length > 0) && fold("Settings", listSettings(column, keyOf(index))));
     }),
-    field("max_left_out", "May be left out", "The percentage of rows that the task may reject or truncate.", { ...NUMBER, min: 0, max: 100, placeholder: 20 }),
+    field("max_left_out", "May be left out", "The percentage of rows that the task may reject or truncate.", { ...NUMBER, min: 0, max: 100, placeholder: 25 }),
   ];
   const toToml = (values) => [
     ...(values.get("max_left_out") ? [`max_left_out = ${values.get("max_left_out") / 100}`] : []),

@@ -16,7 +16,7 @@ from tier_local.common.files import read_user_text
 
 TomlSource = str | Path | Mapping[str, Any]
 """A TOML file, or its tables as dicts."""
-MAX_LEFT_OUT_KEY, DEFAULT_MAX_LEFT_OUT = "max_left_out", 0.2
+MAX_LEFT_OUT_KEY, DEFAULT_MAX_LEFT_OUT = "max_left_out", 0.25
 KEEPS_ANY_SHARE: TomlSource = {MAX_LEFT_OUT_KEY: 1}
 """The mapping for data that is no hospital's cohort, such as public records."""
 

@@ -197,7 +197,7 @@ class Task:
     ) -> CheckResult:
         """Convert data as a hospital would. Print the result to see which records are usable, and why not.
 
-        Like a hospital, it refuses data of which the task would reject or truncate more than a fifth.
+        Like a hospital, it refuses data of which the task would reject or truncate more than a quarter.
 
         Args:
             data: Files, a DataFrame, a Dataset or a list of dicts.

@@ -38,11 +38,11 @@ def test_a_short_sample_keeps_long_letters_and_plans_for_short_ones(task: colleg
     assert task.load_kind().build_synthetic_example(0).length == short.spec.data.max_tokens
 
 
-def test_more_than_a_fifth_is_refused_unless_the_hospital_accepts_it(task: collegium.Task) -> None:
+def test_more_than_a_quarter_is_refused_unless_the_hospital_accepts_it(task: collegium.Task) -> None:
     short = task.update(data={"max_tokens": 128})
-    assert len(short.check(write_letters(0.2)).lines) == 80
-    with pytest.raises(DataLeftOutError, match=r"max_left_out = 0\.22`"):
-        short.check(write_letters(0.21))
+    assert len(short.check(write_letters(0.25)).lines) == 75
+    with pytest.raises(DataLeftOutError, match=r"max_left_out = 0\.27`"):
+        short.check(write_letters(0.26))
     assert len(short.check(write_letters(0.5), mapping={"max_left_out": 0.5}).lines) == 50
     with pytest.raises(collegium.InvalidInputError, match="max_left_out"):
         short.check(write_letters(0), mapping={"max_left_out": 50})
