@@ -13,9 +13,9 @@ CREATE TABLE audit_details (
 	text TEXT NOT NULL, 
 	PRIMARY KEY (digest)
 );
-INSERT INTO "audit_details" VALUES('0xf246a1376948161147538e7b833e29504ca0ec609013ebb280e7e506af915cca','{"digest": "0xf036acfe2d896b1f7ca071fb56610deff0860a52c65c125f1a5800ee6741809b", "file": "a file", "register": true, "dataset": "stays", "revoke_others": true}');
+INSERT INTO "audit_details" VALUES('0x30bb88c8822e3da9f48ce1c12e5c82c1f8fb2cb015b0376e2d26107b5f7fc20b','{"digest": "0xf036acfe2d896b1f7ca071fb56610deff0860a52c65c125f1a5800ee6741809b", "file": "a file", "revoke_others": true, "register": true, "dataset": "stays"}');
 INSERT INTO "audit_details" VALUES('0xb7c0f458df5f62bb0f34591f888395cede5ef919fdab5d3431fc39c649958874','{"dataset": "stays", "revoked": [], "extended": []}');
-INSERT INTO "audit_details" VALUES('0x330c886b770e2e76f19e6ec09c58b2f5eea2ab2b4750b377077172b9cfd1f744','{"name": "stays", "disclosure_digest": "0xb979bfe3172b79c8a91179825481a7d9e74d4352cd1af1d194d1d169904e1dc0"}');
+INSERT INTO "audit_details" VALUES('0xb682fdf68d7d146680e70a70dbfe4ae7e87b0fb42d018a9c48ed36bb3c33ed8c','{"name": "stays", "disclosure_digest": "0x0fbd262b866110c4d3f83ecb053e076ce199ba4ed16c6fe908c0620ab1782161"}');
 CREATE TABLE audit_log (
 	number BIGINT NOT NULL, 
 	time_unix_s BIGINT NOT NULL, 
@@ -34,10 +34,10 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1799492056,'uid 0','host','submit records for task 0xf036acfe2d896b1f7ca071fb56610deff0860a52c65c125f1a5800ee6741809b',NULL,NULL,NULL,'started',NULL,'375abb0ebf904804884176ff5c22ac79','0xf246a1376948161147538e7b833e29504ca0ec609013ebb280e7e506af915cca','0x0000000000000000000000000000000000000000000000000000000000000000','0xa69172180a790cc8139ca707d8d80bfa03213c491b7bbc7e5ed371dcc54498cf');
-INSERT INTO "audit_log" VALUES(2,1799492056,'uid 0','host','submit records for task 0xf036acfe2d896b1f7ca071fb56610deff0860a52c65c125f1a5800ee6741809b',NULL,NULL,NULL,'done',NULL,'23e23c0ad8e54e63946f907ac8f337ee','0xb7c0f458df5f62bb0f34591f888395cede5ef919fdab5d3431fc39c649958874','0xa69172180a790cc8139ca707d8d80bfa03213c491b7bbc7e5ed371dcc54498cf','0x8a26e0d4eb64a11964f92118dfb32cd7ea5df4665464bf1662afbe48783865ef');
-INSERT INTO "audit_log" VALUES(3,1799492057,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'started',NULL,'6b4c749b5cdd4e4487b403b16e401112','0x330c886b770e2e76f19e6ec09c58b2f5eea2ab2b4750b377077172b9cfd1f744','0x8a26e0d4eb64a11964f92118dfb32cd7ea5df4665464bf1662afbe48783865ef','0x9ab9d0466fe0d3846dcc903ee3ac5cc404f76dba5370b7c0315a94c6096ed99b');
-INSERT INTO "audit_log" VALUES(4,1799492057,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'done',NULL,'0b9df43c4d524b469f98228cdc4fc274',NULL,'0x9ab9d0466fe0d3846dcc903ee3ac5cc404f76dba5370b7c0315a94c6096ed99b','0x9ce86d3b2855277931b8b92a35ae3c0a35684400691db83df91c0e92b7705772');
+INSERT INTO "audit_log" VALUES(1,1799508585,'uid 0','host','submit records for task 0xf036acfe2d896b1f7ca071fb56610deff0860a52c65c125f1a5800ee6741809b',NULL,NULL,NULL,'started',NULL,'9601d26ed6fe453aa771b4460d48b6e3','0x30bb88c8822e3da9f48ce1c12e5c82c1f8fb2cb015b0376e2d26107b5f7fc20b','0x0000000000000000000000000000000000000000000000000000000000000000','0x0d4f0daa66f4fccbccc9e72429cd98acbb9bd474bca7138574c0750bdbbe72d6');
+INSERT INTO "audit_log" VALUES(2,1799508585,'uid 0','host','submit records for task 0xf036acfe2d896b1f7ca071fb56610deff0860a52c65c125f1a5800ee6741809b',NULL,NULL,NULL,'done',NULL,'da66557690de427993836dd093ce8a67','0xb7c0f458df5f62bb0f34591f888395cede5ef919fdab5d3431fc39c649958874','0x0d4f0daa66f4fccbccc9e72429cd98acbb9bd474bca7138574c0750bdbbe72d6','0xca42df1c80f855a8cb8b18e77e43235622afea9c6c1772feb5edeebe03404f04');
+INSERT INTO "audit_log" VALUES(3,1799508587,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'started',NULL,'0e83a625659245219c4bc00ad87f3d57','0xb682fdf68d7d146680e70a70dbfe4ae7e87b0fb42d018a9c48ed36bb3c33ed8c','0xca42df1c80f855a8cb8b18e77e43235622afea9c6c1772feb5edeebe03404f04','0xda9bedb00ff07f693ef1c9a6358266a583027575d66691ef174e6d834da3117f');
+INSERT INTO "audit_log" VALUES(4,1799508587,'uid 0','host','waive differential privacy for data set stays',NULL,NULL,NULL,'done',NULL,'46243c3842bd40069baf6ba8f1e9cc8d',NULL,'0xda9bedb00ff07f693ef1c9a6358266a583027575d66691ef174e6d834da3117f','0x2a7e8a0c8d075925c692697ee52bc9e7be3a3fb7582e6f4727a506a5f4848055');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -56,10 +56,10 @@ CREATE TABLE sent_notices (
 	day BIGINT NOT NULL, 
 	PRIMARY KEY (digest)
 );
-CREATE INDEX ix_audit_log_node ON audit_log (node);
-CREATE INDEX ix_audit_log_principal ON audit_log (principal);
 CREATE INDEX ix_audit_log_task ON audit_log (task);
 CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
+CREATE INDEX ix_audit_log_node ON audit_log (node);
+CREATE INDEX ix_audit_log_principal ON audit_log (principal);
 CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
 CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
 DELETE FROM "sqlite_sequence";

@@ -32,9 +32,9 @@ CREATE TABLE api_tokens (
 	issuers JSON NOT NULL, 
 	UNIQUE (secret_hash)
 );
-INSERT INTO "api_tokens" VALUES(1799492040,'the hub',NULL,1,'0a9e29b35f766cc1e37efd92222c6211651fbc318bc6fe6b052242221e1d9ee7','first admin','admin',NULL,NULL,1807268040,'[]');
-INSERT INTO "api_tokens" VALUES(1799492040,'the hub',NULL,2,'7c518bc7ba64fd3e27e90fd5ebd4b27c128d00f60398f55f36d8bb67737b1f96','first auditor','auditor',NULL,NULL,1807268040,'[]');
-INSERT INTO "api_tokens" VALUES(1799492040,'the hub',NULL,3,'36da2366e0f255ade7f20f366fb6d364e5f5e805e4afc6f0b50724d65c53d8d1','coordinator','coordinator',NULL,NULL,1807268040,'[]');
+INSERT INTO "api_tokens" VALUES(1799508540,'the hub',NULL,1,'c6c1cea066b4679eb3d903cf304120ba1a9a55f3989c2a5acab6926f9b44418d','first admin','admin',NULL,NULL,1807284540,'[]');
+INSERT INTO "api_tokens" VALUES(1799508540,'the hub',NULL,2,'1012bd233e6f5d5193294d94ca0b6513bf996dd371d5a7dfefc3b3b2fabff458','first auditor','auditor',NULL,NULL,1807284540,'[]');
+INSERT INTO "api_tokens" VALUES(1799508540,'the hub',NULL,3,'6b5410611aed88596a01937faf552aa7d88db688556663ff3ac1c47c4393c839','coordinator','coordinator',NULL,NULL,1807284540,'[]');
 CREATE TABLE audit_check (
 	begun_unix_s BIGINT NOT NULL, 
 	checked_rows BIGINT NOT NULL, 
@@ -72,11 +72,11 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1799492039,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'5cfb70c3f927433fa35bca887a4db3fb',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0xd1ae98f0b3865f57baf31388cff1e2b5730ac723b927d00e476c780053e0f509');
-INSERT INTO "audit_log" VALUES(2,1799492040,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'5369b6744a34449b80fc5a75457c690b',NULL,'0xd1ae98f0b3865f57baf31388cff1e2b5730ac723b927d00e476c780053e0f509','0x04b37cc092e69d80f7a00d7d6f665295f83ccb560f102dab8aee6d52adf3c4b6');
-INSERT INTO "audit_log" VALUES(3,1799492040,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'978adfdd81764745a038dbe18597cfeb',NULL,'0x04b37cc092e69d80f7a00d7d6f665295f83ccb560f102dab8aee6d52adf3c4b6','0x4641999e60f2157527e44c3e2a7efeccaa01aa107524bcce9e281e521efbe5a9');
-INSERT INTO "audit_log" VALUES(4,1799492040,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'cbbe3e1204384027b5963509906a2163',NULL,'0x4641999e60f2157527e44c3e2a7efeccaa01aa107524bcce9e281e521efbe5a9','0x9ba3828fd8bb4c5b6b86e0894445c2867fdc796aaeffb3e1b5818b54fb47681b');
-INSERT INTO "audit_log" VALUES(5,1799492041,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'1af9d4c3183242ce92307a05004287e6',NULL,'0x9ba3828fd8bb4c5b6b86e0894445c2867fdc796aaeffb3e1b5818b54fb47681b','0xe22329f70fb1812c43ef08ac59743c83600959c5f390d01630b99848a27f0715');
+INSERT INTO "audit_log" VALUES(1,1799508539,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'f41afbfba16f4d29bc88cc04c407978b',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0x5c8d93a703f786d3cbbedfc74e69b7f329c0ce4562c3800eb45f4ac095be52b4');
+INSERT INTO "audit_log" VALUES(2,1799508540,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'39ad6a84453a40b19daf84e266aa39a4',NULL,'0x5c8d93a703f786d3cbbedfc74e69b7f329c0ce4562c3800eb45f4ac095be52b4','0x33d40550b913535b5daf85cd7e092fd88947f1d66fa6f97e5eed913bfe209469');
+INSERT INTO "audit_log" VALUES(3,1799508540,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'3fddc200dd044c8d93dbea8cc9886592',NULL,'0x33d40550b913535b5daf85cd7e092fd88947f1d66fa6f97e5eed913bfe209469','0x36b414893aa87079106b115e82669ba3d79cdbd36a782fa839c224b89202daba');
+INSERT INTO "audit_log" VALUES(4,1799508540,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'b542e5b73c7547d790e83b857b620c47',NULL,'0x36b414893aa87079106b115e82669ba3d79cdbd36a782fa839c224b89202daba','0x80f3b63ffb43059db7be88f8fd162318a971e8d100ca3211148ad9593cc2adf2');
+INSERT INTO "audit_log" VALUES(5,1799508540,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'c9c4e4c8841d4be2941d43c7dcab4a83',NULL,'0x80f3b63ffb43059db7be88f8fd162318a971e8d100ca3211148ad9593cc2adf2','0x60ae060ce063b851c57281af75f865ea0b5e24e03dd89a17bb926eb898e72541');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -90,14 +90,14 @@ CREATE TABLE chain_blocks (
 	hash VARCHAR(66) NOT NULL, 
 	PRIMARY KEY (number)
 );
-INSERT INTO "chain_blocks" VALUES(1,'0x36b21512912143bdacb8f1e150c17acc839421b062f9f4bffc9c49cb17224c58');
-INSERT INTO "chain_blocks" VALUES(2,'0xee01baaba816c1a8122a7e731d2e03ef128d96027c5be5dcc06771dda4555cdd');
-INSERT INTO "chain_blocks" VALUES(3,'0x1d75001c4235fb91d43dd96ac89c6fecfe373783e88d64d3408e1740be8a1ad9');
-INSERT INTO "chain_blocks" VALUES(4,'0xfd69c3e0d1cd21116a133f5fe90b6901bab8696c9564b6bcd3d08ec46be10bd4');
-INSERT INTO "chain_blocks" VALUES(5,'0xb97e73eb1f6257530d75a0b1f929ce0f26fb4add31ff0ee9ac86c592e29e007c');
-INSERT INTO "chain_blocks" VALUES(6,'0x78b4574d876efad04cfd8a141f77ac84ca1d88323a9ad36f712a3d464bb94c43');
-INSERT INTO "chain_blocks" VALUES(7,'0x5cd545eacc8b8ba1b7553a7a9a6fca254474d31b7e5f56db289248d56d7d982f');
-INSERT INTO "chain_blocks" VALUES(8,'0x517a0f59f14958ce029aa1c7e0074b58474135585424fb51722c7135bdecf201');
+INSERT INTO "chain_blocks" VALUES(1,'0x396081586438570420cda8127491d270a87f1735a97b09dae23e2eccec2af424');
+INSERT INTO "chain_blocks" VALUES(2,'0x8904ab6d8a35e1aad5a1a79c1a39703f420c0b0efac05843c095fb9b2c1d9ac9');
+INSERT INTO "chain_blocks" VALUES(3,'0x896d5beed4d85c53271e417b6c58a360f90ffcfece13319915ee086418771b2f');
+INSERT INTO "chain_blocks" VALUES(4,'0x8a7bbf04c4f61af028ffd8606f7e1339f1263b45704f17f2d9818cf0ae78968c');
+INSERT INTO "chain_blocks" VALUES(5,'0x1abbe665c6488255f42915f91d3e4f2c0decf173ee7145590f90db98f2587591');
+INSERT INTO "chain_blocks" VALUES(6,'0x83d1fe393ba430cf4922c07ae92414d4bcd76e568b2e4c9c848bd3d7029fdd28');
+INSERT INTO "chain_blocks" VALUES(7,'0xe0d67274d594fa4fc348de40201d42454b1689a728711f6296741249f4abc00f');
+INSERT INTO "chain_blocks" VALUES(8,'0x421b7cb886a5d8dafdec8d01fb552be68d908ca2098d88ab743a949097b35f87');
 CREATE TABLE chain_cursor (
 	id BIGINT NOT NULL, 
 	number BIGINT NOT NULL, 
@@ -107,7 +107,7 @@ CREATE TABLE chain_cursor (
 	final_number BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-INSERT INTO "chain_cursor" VALUES(1,8,'0x517a0f59f14958ce029aa1c7e0074b58474135585424fb51722c7135bdecf201','0x5cd545eacc8b8ba1b7553a7a9a6fca254474d31b7e5f56db289248d56d7d982f',1799492040,8);
+INSERT INTO "chain_cursor" VALUES(1,8,'0x421b7cb886a5d8dafdec8d01fb552be68d908ca2098d88ab743a949097b35f87','0xe0d67274d594fa4fc348de40201d42454b1689a728711f6296741249f4abc00f',1799508540,8);
 CREATE TABLE chain_documents (
 	kind VARCHAR(20) NOT NULL, 
 	"key" VARCHAR(100) NOT NULL, 
@@ -117,7 +117,7 @@ CREATE TABLE chain_documents (
 	PRIMARY KEY (kind, "key", block)
 );
 INSERT INTO "chain_documents" VALUES('council','',1,2,'{"changed_block":1,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":null,"pay_weights_percent":{}}');
-INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":"0x6A1b773b12197a03897707c20fdc609DAaD64890","pay_weights_percent":{}}');
+INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":"0x274c96a3c78F8b61E6dEa4A2AC0953C482F95DFF","pay_weights_percent":{}}');
 CREATE TABLE chain_labels (
 	label VARCHAR(20) NOT NULL, 
 	value VARCHAR(100) NOT NULL, 
@@ -191,8 +191,8 @@ CREATE TABLE event_stream (
 	node VARCHAR(42), 
 	facts JSON NOT NULL
 );
-INSERT INTO "event_stream" VALUES(1,1799492041,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
-INSERT INTO "event_stream" VALUES(2,1799492041,'council.helper_named',NULL,NULL,NULL,'{"helper": "0x6A1b773b12197a03897707c20fdc609DAaD64890"}');
+INSERT INTO "event_stream" VALUES(1,1799508541,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
+INSERT INTO "event_stream" VALUES(2,1799508541,'council.helper_named',NULL,NULL,NULL,'{"helper": "0x274c96a3c78F8b61E6dEa4A2AC0953C482F95DFF"}');
 CREATE TABLE flower_runs (
 	id INTEGER NOT NULL, 
 	task BIGINT NOT NULL, 
@@ -447,29 +447,29 @@ CREATE TABLE worker_lease (
 	expires_unix_s BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-CREATE INDEX ix_audit_log_node ON audit_log (node);
-CREATE INDEX ix_audit_log_principal ON audit_log (principal);
 CREATE INDEX ix_audit_log_task ON audit_log (task);
 CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
+CREATE INDEX ix_audit_log_node ON audit_log (node);
+CREATE INDEX ix_audit_log_principal ON audit_log (principal);
 CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
 CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
 CREATE INDEX ix_grants_token ON grants (token);
 CREATE UNIQUE INDEX ix_chain_documents_current ON chain_documents (kind, "key") WHERE replaced_block IS NULL;
-CREATE INDEX ix_chain_documents_block ON chain_documents (block);
 CREATE INDEX ix_chain_documents_replaced ON chain_documents (replaced_block) WHERE replaced_block IS NOT NULL;
-CREATE INDEX ix_chain_labels_key ON chain_labels (label, "key");
+CREATE INDEX ix_chain_documents_block ON chain_documents (block);
 CREATE INDEX ix_chain_labels_block ON chain_labels (block);
-CREATE INDEX ix_outbox_status ON outbox (status);
-CREATE INDEX ix_outbox_round ON outbox (task, round);
+CREATE INDEX ix_chain_labels_key ON chain_labels (label, "key");
 CREATE INDEX ix_outbox_block_number ON outbox (block_number);
 CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
+CREATE INDEX ix_outbox_status ON outbox (status);
+CREATE INDEX ix_outbox_round ON outbox (task, round);
 CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
 CREATE INDEX ix_transactions_slot ON transactions (sender, nonce);
 CREATE INDEX ix_event_stream_round ON event_stream (task, round);
 CREATE INDEX ix_enrolments_node ON enrolments (node);
 CREATE INDEX ix_withdrawals_node ON withdrawals (node);
-CREATE INDEX ix_idempotency_keys_account ON idempotency_keys (account);
 CREATE INDEX ix_idempotency_keys_claimed_unix_s ON idempotency_keys (claimed_unix_s);
+CREATE INDEX ix_idempotency_keys_account ON idempotency_keys (account);
 CREATE INDEX ix_flower_runs_round ON flower_runs (task, round);
 CREATE INDEX ix_sessions_token ON sessions (token);
 CREATE INDEX ix_sessions_user ON sessions (user);
