@@ -89,12 +89,12 @@ def _write_medquad(folder: Path) -> DraftSettings:
     return {"rounds": 2}
 
 
-def read_short_answers(file: Path) -> Rows:
+def read_short_answers(file: Path, max_characters: int = _MAX_ANSWER_CHARS) -> Rows:
     """Return one chat for each distinct question and distinct first sentence of an answer."""
     with gzip.open(file) as lines:
         rows = list(map(json.loads, lines))
     questions = {re.split(r"(?<=[.?!])\s", row["answer"].strip())[0]: row["question"] for row in rows}
-    answers = {question: answer for answer, question in questions.items() if len(answer) <= _MAX_ANSWER_CHARS}
+    answers = {question: answer for answer, question in questions.items() if len(answer) <= max_characters}
     return [
         {
             "messages": [{"role": "user", "content": question}, {"role": "assistant", "content": answer}],
