@@ -327,12 +327,15 @@ def _is_weighted(given: DraftSettings) -> bool:
 
 
 def _recommend_for_private_language_model(given: DraftSettings) -> DraftSettings:
-    """Let a network's hospitals share their noise, and keep a classifier calibrated."""
+    """Let a network's hospitals share their noise, and keep a classifier or an extraction calibrated."""
     has_rounds = get_setting(given, "training.inner_rounds", 1) != 1
     has_server = get_setting(given, "training.workflow", "fedavg") == "fedavg"
+    extracts = get_setting(given, "data.json_schema")
     return {
         "training": {"gradient_averaging": has_server and not has_rounds},
-        "privacy": {"calibrated": True if get_setting(given, "data.labels") else None},
+        "privacy": {"calibrated": True if extracts or get_setting(given, "data.labels") else None},
+        # The benchmark `writing.quick` averages the factors; a refit of noisy ones has not been measured.
+        "aggregation": {"space": "factors"} if extracts else {},
     }
 
 

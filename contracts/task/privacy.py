@@ -86,6 +86,7 @@ class DifferentialPrivacy(SpecModel):
             of their prediction. Plain clipping shortens the gradients of rare labels most. This does not
             affect ε. A survival model's error is its martingale residual, weighted by the survival.
             A table's regression instead clips its intercept separately, which keeps its mean right.
+            A completion's error is 1 − exp(−0.3 × its loss), which keeps an extraction from finding nothing.
     """
 
     unit: PrivacyUnit

@@ -159,10 +159,11 @@ class TaskSpec(SpecModel):
         if self.has_noisy_votes and self.privacy.max_votes < VOTE_JOBS:
             raise ValueError(f"privacy.max_votes must be 0, or {VOTE_JOBS} for each round")
         has_target = self.data.labels or self.data.tags.has_censoring or self.data.tags.is_tabular
-        is_supported = self.is_from_scratch or self.data.tags.generates_text
-        if self.privacy.calibrated and not (has_target and is_supported):
+        if self.privacy.calibrated and not (
+            self.data.tags.generates_text or (has_target and self.is_from_scratch)
+        ):
             raise ValueError(
-                "privacy.calibrated needs labels or a table, and a causal language model or no base model"
+                "privacy.calibrated needs a causal language model, or labels or a table without a base model"
             )
         return self
 

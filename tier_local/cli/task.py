@@ -76,6 +76,10 @@ def draft(
         bool,
         typer.Option("--invented", help="The rows describe nobody: five suffice, and any value is copied."),
     ] = False,
+    patients: Annotated[
+        int | None,
+        typer.Option(help="The patients of all hospitals together, if DATA is only a sample of them."),
+    ] = None,
     private: Annotated[
         bool | None,
         typer.Option(
@@ -109,7 +113,7 @@ def draft(
     ] = None,
     freeze_a: Annotated[
         bool,
-        typer.Option("--freeze-a", help="Train only LoRA's B in the last layer, as a private task does."),
+        typer.Option("--freeze-a", help="Train only LoRA's B in the last layer, as most private tasks do."),
     ] = False,
     public_texts: Annotated[
         Path | None,
@@ -161,6 +165,7 @@ def draft(
         subgroups={name: _parse_groups(text) for name, text in groups.items()},
         one_row_per_person=one_row_per_person,
         invented=invented,
+        patients=patients,
         private=private,
         epsilon=epsilon,
         delta=delta,

@@ -210,6 +210,8 @@ class DraftRequest:
         earlier_task: The task whose model is continued, if it is known.
         delta: The δ of a private task, if the user has chosen it.
         is_invented: Whether the user has stated that the rows describe nobody.
+        epsilon: The ε of a private task whose adapter the kind may choose, in place of `freeze_a`.
+        patients: Those of all hospitals together, if they are not the sample's.
     """
 
     settings: DraftSettings
@@ -227,6 +229,8 @@ class DraftRequest:
     earlier_task: TaskSpec | None = None
     delta: float | None = None
     is_invented: bool = False
+    epsilon: float | None = None
+    patients: int | None = None
 
     @property
     def copies(self) -> int:

@@ -19,12 +19,15 @@ class _Numbers(BaseModel):
     rounds: PositiveInt
     epsilon: TargetEpsilon | None
     delta: TargetDelta | None
+    patients: PositiveInt | None
 
 
-def require_valid_numbers(rounds: int, epsilon: float | None, delta: float | None) -> None:
+def require_valid_numbers(
+    rounds: int, epsilon: float | None, delta: float | None, patients: int | None
+) -> None:
     """Check these before the base model's download, and not only with the finished spec."""
     try:
-        _Numbers(rounds=rounds, epsilon=epsilon, delta=delta)
+        _Numbers(rounds=rounds, epsilon=epsilon, delta=delta, patients=patients)
     except ValidationError as error:
         raise InvalidInputError(describe_validation_error(error)) from error
 

@@ -20,12 +20,11 @@ from contracts.task import TaskSpec
 from contracts.task.adapter import Ia3, Lora
 from contracts.task.base_model import Precision
 from contracts.task.communication import count_hospital_bytes, limit_inner_rounds
-from contracts.task.data import get_data_keys, is_builtin_kind
+from contracts.task.data import get_data_keys, get_json_schema, is_builtin_kind
 from contracts.task.defaults import (
     PRIVATE_RATE_FACTOR,
     DraftSettings,
     count_vote_examples,
-    get_setting,
     limit_learning_rate,
     merge_settings,
 )
@@ -79,10 +78,6 @@ INVENTED_HOSPITAL_SIZE = 2000
 _PLAIN_POSITIVES = {("0", "1"), ("no", "yes"), ("n", "y"), ("false", "true"), ("negative", "positive")}
 _OPT_OUT = "pass --no-private (in Python, private=False), which each hospital must allow with a waiver"
 _PROBES_REMEDY = "Pass public or synthetic ones with --probes, or --public-sample if this sample is such."
-_PRIVATE_LORA_COST = (
-    "that costs quality: in the benchmark privacy.lora, a classifier keeps 80 to 90% of the "
-    "accuracy that it has with --no-private, and less unless a network's hospitals share their noise"
-)
 
 logger = logging.getLogger("collegium.draft")
 
@@ -101,6 +96,7 @@ def draft(
     subgroups: Mapping[str, Sequence[float] | Sequence[str] | None] | Sequence[str] = (),
     one_row_per_person: bool = False,
     invented: bool = False,
+    patients: int | None = None,
     private: bool | None = None,
     epsilon: float | None = None,
     delta: float | None = None,
@@ -144,6 +140,8 @@ def draft(
         one_row_per_person: States that no person has two rows, for data without a patient column.
         invented: States that `data` describes no real person. Five rows then suffice, any of their values
             may be copied, and `hospital_size` is 2,000 whatever their number.
+        patients: Those of all hospitals together, of whom a private extraction needs thousands. Default:
+            those in `data`, or 6,000 if it is `invented`.
         private: Whether to train with differential privacy. Default: yes. Without it, each hospital has
             to waive differential privacy for its data set.
         epsilon: Its ε, per patient; per record without a patient column. Implies `private`. Default: 8.
@@ -157,7 +155,8 @@ def draft(
             learns little from a network with unusual patients.
         blocks: Adapt only this many top blocks of a causal language model, which is much faster, but learns
             less. The learning rate rises to make up for that, except for free text. Default: all.
-        freeze_a: Train only LoRA's B, in the last linear layer. A private task does, unless it has `blocks`.
+        freeze_a: Train only LoRA's B, in the last linear layer. A private task does, unless it extracts
+            JSON or has `blocks`.
         public_texts: Texts (.txt) or records (.jsonl) to fit LoRA's A to. Never use patients' data.
             A frozen A is otherwise fitted to random texts.
         start_from: A PEFT folder or a run to continue from. It supplies the adapter's settings, and by
@@ -211,12 +210,14 @@ def draft(
                 raise InvalidInputError("--start-from supplies the dictionary, so omit --dictionary")
             entries, groups = layout.get("dictionary", {}), _get_subgroups(start) | groups
     is_default = private is None and epsilon is None
-    require_valid_numbers(rounds, epsilon, delta)
+    require_valid_numbers(rounds, epsilon, delta, patients)
     epsilon = choose_epsilon(private, epsilon, delta)
+    has_own_adapter = bool(kind or blocks or config or freeze_a or start or public_texts)
     if epsilon and model and not (kind or blocks or config):
-        # Noise would drown the gradients of a larger adapter.
+        # Noise would drown the gradients of a larger adapter, where a small one can learn the task.
         freeze_a |= start is None or (isinstance(start.settings, Lora) and start.settings.freeze_a)
-    if is_default and model and epsilon and not freeze_a:
+    private_start = start.task if start and start.task and start.task.privacy else None
+    if is_default and model and epsilon and not (freeze_a or private_start):
         raise InvalidInputError(
             "with --kind, --blocks, --flockit or --start-from, more of the model is trained, and the noise "
             "of differential privacy may leave little to learn. "
@@ -290,6 +291,8 @@ def draft(
         earlier_task=start.task if start else None,
         delta=delta,
         is_invented=invented,
+        epsilon=None if has_own_adapter else epsilon,
+        patients=patients or (DEFAULT_NETWORKS * INVENTED_HOSPITAL_SIZE if invented else None),
     )
     with as_invalid_input(ProtocolError):
         if installed:
@@ -309,7 +312,7 @@ def draft(
         settings = merge_settings(settings, {"model": source and str(source)})
         suggest = load_drafter(kind or DEFAULT_KIND, folder, installed)
         settings = merge_settings(settings, suggest(replace(request, settings=settings, model_folder=folder)))
-        patients = settings.pop("patients", settings["hospital_size"])
+        sampled = settings.pop("patients", settings["hospital_size"])
         settings["hospital_size"] = _choose_hospital_size(settings["hospital_size"], request)
         if start is not None:
             settings = _continue_from(start, settings, warn, freeze_a=freeze_a)
@@ -320,7 +323,9 @@ def draft(
             settings = _order_labels(settings, positive_label, warn)
         if epsilon is not None:
             settings = _add_privacy(settings, cache, request, epsilon)
-        if model and not freeze_a:
+        if private_start and epsilon and model and not freeze_a:
+            settings["training"]["learning_rate"] = private_start.training.learning_rate
+        elif model and not freeze_a:
             rate = settings["training"]["learning_rate"]
             settings["training"]["learning_rate"] = (
                 round(PRIVATE_RATE_FACTOR * rate, 6) if epsilon else limit_learning_rate(settings, rate)
@@ -342,7 +347,7 @@ def draft(
     if probes is not None or public_sample:
         task = add_probes(task, data if probe_files is None else probe_files, warn)
     task = _plan_transfers(task, folder, warn)
-    task = _plan_validation(task, None if invented else patients, request.sites, warn)
+    task = _plan_validation(task, None if invented else sampled, request.sites, warn)
     if invented:
         warn(
             f"invented rows show no hospital's size, so hospital_size is {INVENTED_HOSPITAL_SIZE}; correct it"
@@ -537,8 +542,19 @@ def _report(task: Task, warn: Callable[[str], None]) -> None:
     warn(f"training has differential privacy with ε = {privacy['epsilon']:g} per {privacy['unit']}")
     if not task.spec.has_scores:
         warn(f"warning: {NO_SCORES_NOTICE} {_PROBES_REMEDY}")
-    if get_setting(task.settings, "adapter.freeze_a"):
-        warn(_PRIVATE_LORA_COST)
+    if task.spec.data.tags.generates_text:
+        warn(f"that costs quality: {_quote_results(task.spec)}")
+
+
+def _quote_results(spec: TaskSpec) -> str:
+    """Return what the benchmarks have found for this kind of output."""
+    if spec.data.labels:
+        found = "privacy.lora, a classifier keeps 80 to 90% of the accuracy that it has with --no-private"
+    elif get_json_schema(spec.data) is not None:
+        found = "writing, a small model finds diseases with an F1 of about 0.4 after 5,000 patients"
+    else:
+        found = "privacy.lora, a small model's loss on short answers falls by 0.85 nats after 3,600 patients"
+    return f"in the benchmark {found}, and less unless a network's hospitals share their noise"
 
 
 def _install(plugin: Path, cache: Path, progress: Callable[[str], None]) -> Plugin:

@@ -190,9 +190,9 @@ def _compute_factors(
     """Return the factor that gives each patient's gradient a norm of at most `clip_norm`."""
     if model.calibrated_bias is not None:
         errors_B = _read_errors(model, gradients.tensors, norms_B)
-    elif model.is_calibrated_by_loss:
-        # 1 - p(label). With two labels of one token each, that is the same error.
-        errors_B = -torch.expm1(-gradients.losses_B.to(norms_B))
+    elif model.error_per_nat is not None:
+        # For a classifier, 1 - p(label). With two labels of one token each, that is the same error.
+        errors_B = -torch.expm1(-model.error_per_nat * gradients.losses_B.to(norms_B))
     else:
         return (clip_norm / norms_B).clamp(max=1).nan_to_num(0)
     # The norm is proportional to the error, so the factor does not depend on the label, and rare labels keep

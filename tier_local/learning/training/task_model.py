@@ -117,7 +117,7 @@ class TaskModel(ABC, Generic[ExampleT]):
             patients. None for a model whose rows are too costly for that.
         calibrated_bias: The logits' bias, if the task sets `privacy.calibrated`.
         output_bias: The logits' bias, if the model is known to have one.
-        is_calibrated_by_loss: Whether the task is calibrated, but the logits have no trained bias.
+        error_per_nat: Turns an example's loss into its error, if a calibrated model has no trained bias.
         baseline_hazards: The weights of a survival model whose gradient is no multiple of that bias's.
         intercept: A calibrated regression's bias, whose gradient is the error in standard deviations.
         rate_factors: The multiple of the learning rate for some parameters, by name, at the start of a round.
@@ -130,7 +130,7 @@ class TaskModel(ABC, Generic[ExampleT]):
     shared_pass_rows: int | None = None
     calibrated_bias: torch.Tensor | None = None
     output_bias: torch.Tensor | None = None
-    is_calibrated_by_loss: bool = False
+    error_per_nat: float | None = None
     baseline_hazards: torch.Tensor | None = None
     intercept: torch.Tensor | None = None
     rate_factors: Mapping[str, float] = MappingProxyType({})

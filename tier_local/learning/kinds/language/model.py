@@ -60,6 +60,8 @@ from tier_local.learning.training.token_budget import (
 _COLLECTION_BATCH_TOKENS = 512
 _MIN_CACHED_EPOCHS = 1 / 3
 """Training that covers less of its data in a round would cache mostly activations that it never uses."""
+_COMPLETION_ERROR_PER_NAT = 0.3
+"""A completion with facts spreads its gradient over a few uncertain tokens, and an empty one over one."""
 _ROW_WISE_MODEL_TYPES = ("gpt2", "llama", "mistral", "qwen2", "qwen3")
 """Dense architectures that call each linear layer once per pass, with one row per example."""
 
@@ -92,7 +94,8 @@ class CausalLmModel(TaskModel[Example]):
         self._is_direct_on_gpu = self._plan.is_direct and self.device.type == "cuda"
         self._activations = self._create_cache(self.adapter.first_block)
         self._training_groups: Groups | None = None
-        self.is_calibrated_by_loss = spec.is_calibrated
+        if spec.is_calibrated:
+            self.error_per_nat = 1.0 if spec.data.labels else _COMPLETION_ERROR_PER_NAT
         self.per_example_layers = self._find_per_example_layers(model)
 
     @cached_property

@@ -9,7 +9,7 @@ import re
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import product
 from pathlib import Path
@@ -73,6 +73,10 @@ from tier_local.learning.kinds.language.extraction import (
 )
 from tier_local.learning.kinds.language.label_words import shorten_labels
 from tier_local.learning.kinds.language.layouts import Conversation, ConversationLayout
+from tier_local.learning.kinds.language.private_recipe import (
+    require_extraction_patients,
+    suggest_attention_adapter,
+)
 from tier_local.learning.kinds.language.untrained_tokens import find_untrained_tokens
 from tier_local.learning.kinds.module import parse_options
 from tier_local.learning.models.auto_class import is_quantized, load_config, resolve_auto_class
@@ -203,8 +207,15 @@ def suggest_settings(request: DraftRequest) -> DraftSettings:
         )
     resolve_auto_class(config := load_config(model))
     preset = select_preset(count_parameters(model))
+    layouts, errors = _detect_layouts(request) if request.files else ({}, InputErrors())
+    errors.raise_if_any()
+    stats, rejected = _count_records(layouts, request)
+    if extracts := request.epsilon is not None and stats.is_extraction:
+        request = replace(request, freeze_a=False)
+    if layouts:
+        require_enough_patients(len(stats.records), rejected)
     settings = {
-        **(_fit_records(request, model) if request.files else _assume_chats(model, request.warn)),
+        **(_fit_records(request, model, layouts, stats) if layouts else _assume_chats(model, request.warn)),
         "columns": request.columns,
         "base_model": {"precision": "nf4" if is_quantized(config) else preset.precision},
         "training": {
@@ -214,6 +225,8 @@ def suggest_settings(request: DraftRequest) -> DraftSettings:
     }
     if request.blocks is not None:
         return merge_settings(settings, _adapt_top_blocks(model, request.blocks))
+    if extracts:
+        return merge_settings(settings, suggest_attention_adapter(model))
     if not request.freeze_a:
         return settings
     block, name, inputs = find_last_linear_layer(model)
@@ -236,6 +249,9 @@ def require_data(request: DraftRequest) -> None:
         with errors.collect():
             unit: PrivacyUnit = "patient" if "patient" in stats.roles else "record"
             require_small_delta(request.delta, len(stats.records) // max(1, request.sites), unit)
+    if request.epsilon is not None and stats.is_extraction:
+        with errors.collect():
+            require_extraction_patients(request.patients or len(stats.records), request.epsilon)
     if stats.records and "image" in stats.roles:
         with errors.collect():
             next(_decode_images(stats))
@@ -328,12 +344,10 @@ def _count_records(
     return stats, rejected
 
 
-def _fit_records(request: DraftRequest, model: Path) -> DraftSettings:
+def _fit_records(
+    request: DraftRequest, model: Path, layouts: Mapping[RowFile, ConversationLayout], stats: _DatasetStats
+) -> DraftSettings:
     tokenizer = load_tokenizer(model)
-    layouts, errors = _detect_layouts(request)
-    errors.raise_if_any()
-    stats, rejected = _count_records(layouts, request)
-    require_enough_patients(len(stats.records), rejected)
     options = dict(request.settings["data"].get("options", {}))
     earlier = require_language_data(request.earlier_task.data) if request.earlier_task else None
     image = _propose_images(stats, options, model, request.warn, earlier) if "image" in stats.roles else None

@@ -326,6 +326,32 @@ def test_a_validation_and_its_report_have_each_field(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_a_private_validation_spends_nothing_on_single_fields(tmp_path: Path) -> None:
     rows = [{"input": f"Note {at}", "output": {"dose": at % 2}} for at in range(1200)]
-    run = collegium.simulate(draft(tmp_path, rows, private=True, rounds=1), rows, out=tmp_path / "run")
+    run = collegium.simulate(
+        draft(tmp_path, rows, private=True, patients=5000, rounds=1), rows, out=tmp_path / "run"
+    )
     assert run.validation is not None
     assert {"valid_json", "f1", "dose.f1"} & run.validation.overall.metrics.keys() == {"valid_json", "f1"}
+
+
+def test_a_private_extraction_adapts_the_attention_of_every_block(tmp_path):
+    rows = build_rows([{"dose": at % 2} for at in range(40)])
+    task = draft(tmp_path, rows, private=None, patients=5000)
+    first = task.build(tmp_path / "first")
+    second = draft(tmp_path, rows, private=None, start_from=first.folder)
+    for spec in (first.spec, second.spec):
+        adapter = spec.adapter
+        assert (adapter.target_modules, adapter.layers_to_transform) == (("q_proj", "v_proj"), "all")
+        assert (adapter.freeze_a, spec.is_calibrated, spec.shares_noise) == (False, True, True)
+        assert spec.aggregation.space == "factors"
+    assert second.spec.training.learning_rate == first.spec.training.learning_rate
+    # Every hospital can recompute its start.
+    assert not task.has_outside_start
+
+
+@pytest.mark.parametrize(("options", "needed"), [({}, "2,000"), ({"patients": 5000, "epsilon": 2}, "8,000")])
+def test_too_few_patients_for_a_private_extraction_are_refused_before_the_download(tmp_path, options, needed):
+    rows = build_rows([{"dose": at % 2} for at in range(40)])
+    with pytest.raises(InvalidInputError, match=f"{needed} patients"):
+        collegium.draft(
+            rows, "nobody/no-such-model", one_row_per_person=True, model_cache=tmp_path, **options
+        )
