@@ -551,7 +551,7 @@ def _quote_results(spec: TaskSpec) -> str:
     if spec.data.labels:
         found = "privacy.lora, a classifier keeps 80 to 90% of the accuracy that it has with --no-private"
     elif get_json_schema(spec.data) is not None:
-        found = "writing, a small model finds diseases with an F1 of about 0.4 after 5,000 patients"
+        found = "writing.quick, a small model finds diseases with an F1 of 0.34 after 5,000 patients"
     else:
         found = "privacy.lora, a small model's loss on short answers falls by 0.85 nats after 3,600 patients"
     return f"in the benchmark {found}, and less unless a network's hospitals share their noise"

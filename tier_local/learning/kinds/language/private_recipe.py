@@ -12,7 +12,7 @@ from tier_local.common.errors import InvalidInputError
 from tier_local.learning.models.model_size import build_empty_model, recommend_learning_rate
 
 MIN_EXTRACTION_PATIENTS = 2000
-"""At ε = 8, in all hospitals together. The benchmark `writing` has the results by size."""
+"""At ε = 8, in all hospitals together. ADR 0135 has the results by size."""
 _REFERENCE_EPSILON = 8
 _MAX_VALUES = 1_000_000
 """Each value gets noise. With shared noise it also crosses a hospital's link twice in every step."""
