@@ -65,7 +65,7 @@ def erase_withdrawn(hospital: Hospital, name: str, folder: Path, *, keeps_line_n
         return 0
     with ExitStack() as stack:
         # Nor may a policy that cannot be read or written. Its declarations then no longer match the files.
-        with suppress(PolicyRefusalError, InvalidInputError):
+        with suppress(PolicyRefusalError, InvalidInputError, OSError):
             stack.enter_context(DatasetProtection(hospital.settings.site_file(), name).erasing(files))
         for file, lines in files.items():
             if lines != stored[file]:
