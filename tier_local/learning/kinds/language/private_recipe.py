@@ -52,6 +52,6 @@ def require_extraction_patients(patients: int, epsilon: float) -> None:
         raise InvalidInputError(
             f"with differential privacy at ε = {epsilon:g}, an extraction needs about {needed:,} patients in "
             f"all hospitals together, but there are {patients:,}, from whom the model would learn to find "
-            "little or nothing. If the hospitals have more than this sample, state their number with "
+            "too little. If the hospitals have more than this sample, state their number with "
             "--patients. Otherwise add hospitals, or pass --no-private (in Python, private=False)"
         )
