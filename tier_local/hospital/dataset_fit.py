@@ -61,7 +61,7 @@ class RejectionReason(BaseModel):
 
 
 class DatasetReport(BaseModel):
-    """What the check found in the file from which a data set was registered. It quotes no record.
+    """The check report of the file from which a data set was registered. It quotes no record.
 
     `identifiers` counts the records that seem to contain a direct identifier, by its kind.
     """

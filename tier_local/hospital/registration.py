@@ -65,7 +65,7 @@ class UploadProblem(BaseModel):
 
 
 class UploadPreview(BaseModel):
-    """What registering a file would do. It would succeed if there is no `problem`.
+    """A preview of a registration, which would succeed if there is no `problem`.
 
     `report` is null if the file could not be read as the task's records. `formats` says how it was read, and
     `columns` which of its columns has each role. `revoked` and `extended` are the decisions that would end,

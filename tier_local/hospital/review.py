@@ -48,7 +48,7 @@ class _Patients(NamedTuple):
 
 
 class DecisionRecord(BaseModel):
-    """Who made the current decision about a task, and when, according to the audit log's row."""
+    """The author and time of the current decision about a task, from the audit log's row."""
 
     principal: str
     role: str

@@ -51,7 +51,7 @@ UploadName = Annotated[
 
 @dataclass(frozen=True)
 class UploadChoices:
-    """How a file is read, and what its registration means for earlier decisions."""
+    """The options for reading a file, and for the earlier decisions that its registration affects."""
 
     one_row_per_person: Annotated[bool, InUrl("Declare that no person has several records.")] = False
     refresh: Annotated[bool, InUrl("Extend the data set's waiver and approvals to this later export.")] = (

@@ -15,7 +15,7 @@ _PLACEHOLDER = re.compile(
     r"|[(<\[]?(null|none|blank|empty|missing|undefined|unk(nown)?|not \w+|anon(ymous|ymi[sz]ed)?|removed"
     r"|redacted|unbekannt|inconnu|onbekend|desconocido|total)[)>\]]?"
 )
-"""What exports write for a patient whom they do not know."""
+"""Placeholders for an unknown patient."""
 _EXPONENT = re.compile(r"[0-9](?:[.,]([0-9]+))?e(?(1)\+?|\+)([0-9]{1,3})")
 """Matches `3.1e+11` and Java's `1.2345678e7`, but not the hexadecimal `3e11`."""
 _MAX_EXACT_DIGITS = 15

@@ -44,7 +44,7 @@ class _Span(NamedTuple):
 
 @dataclass(frozen=True)
 class Dialect:
-    """How a CSV file is written. Unless it `is_quoted`, a quotation mark is an ordinary character."""
+    """A CSV dialect. Unless it `is_quoted`, a quotation mark is an ordinary character."""
 
     separator: str
     is_quoted: bool

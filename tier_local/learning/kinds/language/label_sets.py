@@ -20,7 +20,7 @@ _EMPTY = "empty; write [] if no label applies"
 
 @dataclass(frozen=True)
 class LabelSets:
-    """How a file writes its sets of labels.
+    """The notation of a file's label sets.
 
     Attributes:
         splits_commas: Whether commas separate labels. They do only in a file that has no other way.
