@@ -71,6 +71,15 @@ def _require_key(file: Path, profile: str | None) -> None:
     raise KeyFileError(f"{file} is unreadable, or lacks aws_access_key_id and aws_secret_access_key")
 
 
+def _drop_prefix(file: FileIO, size_bytes: int) -> None:
+    """Remove a file's first bytes in place, and rewind it. For a retry, botocore sends a file from byte 0."""
+    file.seek(0)
+    while block := os.pread(file.fileno(), receiving.CHUNK_BYTES, size_bytes + file.tell()):
+        file.write(block)
+    file.truncate()
+    file.seek(0)
+
+
 class BucketArtifactStore(ArtifactStore):
     """An `ArtifactStore` in S3. Every method raises `UnavailableError` if the server fails.
 
@@ -136,7 +145,7 @@ class BucketArtifactStore(ArtifactStore):
             finally:
                 # Keep a partial chunk too, so that the upload can resume after it.
                 if at < (reached := file.tell()) < upload_range.total_bytes:
-                    file.seek(at)
+                    _drop_prefix(file, at)
                     self._call("put_object", Key=key, Body=file)
             if reached < upload_range.total_bytes:
                 return UploadProgress(reached, is_complete=False)

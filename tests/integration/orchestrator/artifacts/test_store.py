@@ -367,6 +367,16 @@ def test_upload_resumes_on_another_machine(s3: S3Server, tmp_path: Path) -> None
     assert [key.partition("/")[0] for key in s3.keys(url)] == ["stored", "wanted"]
 
 
+def test_retried_request_sends_the_same_chunk(s3, tmp_path):
+    store = s3.store(s3.new_bucket(), Space(tmp_path, LIMIT_BYTES))
+    store._s3.meta.events.register(
+        "needs-retry.s3.PutObject", lambda attempts, **_: 0 if attempts == 1 else None
+    )
+    send(store, 0, 1_000)
+    send(store, 1_000, 300_000)
+    assert send(store, 300_000, len(DATA)).is_new
+
+
 def test_objects_copied_into_the_bucket_are_listed_for_backup(s3: S3Server, tmp_path: Path) -> None:
     store, digest = s3.store(s3.new_bucket(), Space(tmp_path, LIMIT_BYTES)), sha256_digest(DATA)
     store._call("put_object", Key=f"stored/{digest}", Body=DATA)
