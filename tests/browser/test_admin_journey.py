@@ -115,6 +115,10 @@ def test_each_failure_of_the_wallet_is_explained_and_signs_nothing(admin: Page, 
 def test_admit_the_network_with_two_members_wallets(
     consortium: Consortium, admin: Page, wallet: Wallet
 ) -> None:
+    expect(admin.locator("#wallet-choice")).to_be_hidden()
+    wallet.announce_as_second(admin)
+    expect_failure(admin, "Sign with wallet", "refused")
+    admin.locator("#wallet-choice").select_option(label="Member's wallet")
     sign(admin)
     expect_failure(admin, "Sign with wallet", "account")
     wallet.key, wallet.v_offset = COUNCIL_KEYS[1], 0

@@ -16,6 +16,14 @@ _PROVIDER = """window.ethereum = {
     return result;
   },
 };"""
+_ANNOUNCEMENTS = """() => {
+  const locked = { request: () => Promise.reject({ code: 4001 }) };
+  for (const [name, provider] of [["Locked <wallet>", locked], ["Member's wallet", window.ethereum]]) {
+    const detail = { info: { uuid: name, name }, provider };
+    window.dispatchEvent(new CustomEvent("eip6963:announceProvider", { detail }));
+  }
+  window.ethereum = locked;
+}"""
 
 
 @dataclass
@@ -43,6 +51,10 @@ class Wallet:
         page.expose_function("askWallet", self._respond)
         page.add_init_script(_PROVIDER)
         page.reload()
+
+    def announce_as_second(self, page):
+        """Announce this wallet after one that refuses everything and takes `window.ethereum` (EIP-6963)."""
+        page.evaluate(_ANNOUNCEMENTS)
 
     def _respond(self, method: str, params: list[Any]) -> dict[str, Any]:
         account = derive_address(self.key).lower()

@@ -3,9 +3,31 @@
 (function () {
   const USER_REJECTED = 4001;
 
+  // Wallets announce themselves (EIP-6963). An older one only sets `window.ethereum`.
+  const announced = new Map();
+  let wallet;
+
+  function showChoice() {
+    for (const select of document.querySelectorAll("[data-wallets] select")) {
+      for (const [uuid, { info }] of announced) {
+        if (![...select.options].some((option) => option.value === uuid)) select.add(new Option(info.name, uuid));
+      }
+      const choice = select.closest("[data-wallets]");
+      if (choice.hidden && announced.size > 1) choice.hidden = false;
+    }
+  }
+
+  window.addEventListener("eip6963:announceProvider", ({ detail }) => {
+    announced.set(detail.info.uuid, detail);
+    showChoice();
+  });
+  window.dispatchEvent(new Event("eip6963:requestProvider"));
+  // Live updates replace the form.
+  new MutationObserver(showChoice).observe(document.body, { childList: true, subtree: true });
+
   async function request(method, ...params) {
     try {
-      return await window.ethereum.request({ method, params });
+      return await wallet.request({ method, params });
     } catch (error) {
       throw error?.code === USER_REJECTED ? new FormFailure("refused") : error;
     }
@@ -36,7 +58,8 @@
   }
 
   submitAfter("form[data-typed-data]", async (form) => {
-    if (!window.ethereum) throw new FormFailure("missing");
+    wallet = announced.get(form.querySelector("[data-wallets] select").value)?.provider ?? window.ethereum;
+    if (!wallet) throw new FormFailure("missing");
     const { typedData, unsigned, rpcUrl } = form.dataset;
     const member = await chooseMember(unsigned);
     await switchChain(JSON.parse(typedData).domain.chainId, rpcUrl);

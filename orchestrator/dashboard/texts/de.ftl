@@ -525,6 +525,7 @@ wallet-check-spec = <code>specDigest</code> steht für Name, Zweck und Einstellu
 wallet-check-keys = <code>node</code> und <code>signer</code> sind das Konto und der Signaturschlüssel, die Ihnen der Operator des Verbunds am Telefon vorliest.
 wallet-check-group = Fragen Sie den Operator, ob schon ein Verbund derselben Organisation Mitglied ist. Dann muss <code>group</code> die Nummer sein, die <code>collegium node group</code> dort anzeigt. Jede andere Nummer gibt der Organisation einen zweiten Sitz.
 wallet-check-task = <code>task</code> ist { $n }, die Nummer dieser Aufgabe.
+wallet-choice = Wallet
 wallet-sign = Mit Wallet signieren
 wallet-busy = Warten auf Ihre Wallet …
 wallet-missing = <strong>Dieser Browser hat keine Wallet.</strong> Installieren Sie eine, etwa MetaMask, oder signieren Sie mit einer Schlüsseldatei.

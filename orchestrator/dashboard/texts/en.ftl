@@ -525,6 +525,7 @@ wallet-check-spec = <code>specDigest</code> stands for the task's name, purpose 
 wallet-check-keys = <code>node</code> and <code>signer</code> are the account and the signing key that the network's operator reads out to you by phone.
 wallet-check-group = Ask the operator whether a network of the same organization is already a member. If so, <code>group</code> must be the number that <code>collegium node group</code> shows there. Any other number gives the organization a second seat.
 wallet-check-task = <code>task</code> is { $n }, the number of this task.
+wallet-choice = Wallet
 wallet-sign = Sign with wallet
 wallet-busy = Waiting for your wallet …
 wallet-missing = <strong>This browser has no wallet.</strong> Install one, such as MetaMask, or sign with a key file.
