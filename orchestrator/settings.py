@@ -163,7 +163,7 @@ class Settings(BaseSettings):
     oidc_client_secret_file: Path | None = None
     """File with the hub's client secret."""
     oidc_role_claim: str = "groups"
-    """ID token claim that determines the role."""
+    """Claim that determines the role, in the ID token or else in UserInfo."""
     oidc_scopes: str = ""
     """Space-separated scopes to request in addition to openid, profile and email."""
     oidc_roles: dict[str, str] = {}

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 from fastapi import APIRouter, Query, Request
 from fastapi.responses import Response
 
-from collegium.common.access.single_sign_on import OidcAttempt
+from collegium.common.access.single_sign_on import MAX_CODE_CHARACTERS, OidcAttempt
 from collegium.common.web.audit_context import set_audit_caller
 from collegium.common.web.errors import NotAllowedError, NotFoundError, UnauthenticatedError, UnavailableError
 from orchestrator.dashboard.html_route import HtmlRoute
@@ -64,7 +64,7 @@ def begin_single_sign_on(request: Request, services: ServicesDep) -> Response:
 def finish_single_sign_on(
     request: Request,
     services: ServicesDep,
-    code: Annotated[str, Query(max_length=2048)] = "",
+    code: Annotated[str, Query(max_length=MAX_CODE_CHARACTERS)] = "",
     state: Annotated[str, Query(max_length=200)] = "",
     iss: Annotated[str | None, Query(max_length=500)] = None,
 ) -> Response:
@@ -87,7 +87,8 @@ def _authenticate(
     try:
         grant = user.find_role(services[AppOptions].roles)
     except NotAllowedError:
-        services[UserService].revoke_provider_access(user)
+        if user.values is not None:
+            services[UserService].revoke_provider_access(user)
         raise
     return services[UserService].record_sso_sign_in(user, grant)
 

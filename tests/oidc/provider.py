@@ -17,7 +17,13 @@ from orchestrator.identity.single_sign_on import parse_grant
 CLIENT_SECRET = "a secret of the tests' own provider, with +/=%"
 PROVIDER = Path(__file__).with_suffix(".js")
 NODE = "0x" + "11" * 20
-GROUPS = {"ada": ["staff", "consortium-admins"], "olga": ["aare-it"], "carl": ["staff"]}
+GROUPS = {
+    "ada": ["staff", "consortium-admins"],
+    "olga": ["aare-it"],
+    "carl": ["staff"],
+    "ada-userinfo": ["consortium-admins"],
+    "carl-userinfo": [],
+}
 ROLES = {"consortium-admins": parse_grant("admin"), "aare-it": parse_grant(f"operator:{NODE}")}
 DEADLINE_S = 60.0
 

@@ -16,7 +16,7 @@ from fastapi import APIRouter, Request
 from pydantic import BaseModel, Field
 
 from collegium.common.access.oidc import OidcProvider
-from collegium.common.access.single_sign_on import OidcAttempt, OidcIdentity
+from collegium.common.access.single_sign_on import MAX_CODE_CHARACTERS, OidcAttempt, OidcIdentity
 from collegium.common.machine.api.routing import get_address
 from collegium.common.machine.api.store import ApiStore
 from collegium.common.machine.api.tokens import NewToken, Token
@@ -47,7 +47,7 @@ class Callback(BaseModel):
     """The parameters with which the provider has sent the browser back, and the secret of its attempt."""
 
     secret: Annotated[str, Field(max_length=200)]
-    code: Annotated[str, Field(max_length=4096)]
+    code: Annotated[str, Field(max_length=MAX_CODE_CHARACTERS)]
     state: Annotated[str, Field(max_length=200)]
     iss: Annotated[str | None, Field(max_length=500)] = None
 

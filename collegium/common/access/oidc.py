@@ -28,6 +28,8 @@ _MAX_TOKEN_CHARACTERS = 16_384
 _ALGORITHMS = ("RS256", "PS256", "ES256", "EdDSA")
 _SCOPES = "openid profile email"
 
+logger = logging.getLogger(__name__)
+
 
 class _Discovery(BaseModel):
     model_config = ConfigDict(frozen=True, extra="ignore")
@@ -36,6 +38,7 @@ class _Discovery(BaseModel):
     authorization_endpoint: str
     token_endpoint: str
     jwks_uri: str
+    userinfo_endpoint: str | None = None
 
 
 @dataclass(frozen=True)
@@ -46,7 +49,7 @@ class OidcProvider:
         issuer: The provider's issuer URL.
         client_id: The client's id.
         client_secret: The client's secret.
-        role_claim: ID token claim that determines the role.
+        role_claim: The claim that determines the role, in the ID token or else in UserInfo.
         scopes: Scopes in addition to openid, profile and email.
         allows_http: Accept endpoints without TLS, for development.
     """
@@ -95,13 +98,27 @@ class OidcProvider:
         found = self._discover()
         grant = {"code": code, "code_verifier": attempt.verifier, "redirect_uri": redirect_url}
         tokens = self._request_json(found.token_endpoint, {"grant_type": "authorization_code", **grant})
-        if not isinstance(tokens, dict) or "error" in tokens:
+        error = tokens.get("error") if isinstance(tokens, dict) else "invalid_response"
+        if error is not None:
+            logger.warning("the identity provider refused a sign-in with the error %.80r", error)
+            if error in ("invalid_client", "unauthorized_client"):
+                raise UnavailableError(
+                    "the identity provider refuses this application; ask the administrator to check its "
+                    "client ID, and whether its secret has expired"
+                )
             raise UnauthenticatedError("the identity provider does not confirm this sign-in; try again")
         claims = self._claims(str(tokens.get("id_token", "")), found, attempt.nonce)
+        values = _texts(claims.get(self.role_claim))
+        if values is None and found.userinfo_endpoint is not None:
+            user_info = self._request_json(found.userinfo_endpoint, token=str(tokens.get("access_token")))
+            # OpenID Connect Core, section 5.3.2.
+            if not isinstance(user_info, dict) or user_info.get("sub") != claims["sub"]:
+                raise UnauthenticatedError("the identity provider's UserInfo describes somebody else")
+            values = _texts(user_info.get(self.role_claim))
         return OidcIdentity(
             subject=str(claims["sub"]),
             name=str(claims.get("preferred_username") or claims.get("email") or claims["sub"]),
-            values=_texts(claims.get(self.role_claim)),
+            values=values,
         )
 
     def _claims(self, id_token: str, found: _Discovery, nonce: str) -> Mapping[str, Any]:
@@ -137,31 +154,39 @@ class OidcProvider:
             raise UnavailableError("the identity provider's discovery document cannot be read") from error
         if found.issuer != self.issuer:
             raise UnavailableError("the identity provider's issuer differs from the configured one")
-        for url in (found.authorization_endpoint, found.token_endpoint, found.jwks_uri):
-            if urlsplit(url).scheme != "https" and not self.allows_http:
+        for url in (
+            found.authorization_endpoint,
+            found.token_endpoint,
+            found.jwks_uri,
+            found.userinfo_endpoint,
+        ):
+            if url is not None and urlsplit(url).scheme != "https" and not self.allows_http:
                 raise UnavailableError("the identity provider's addresses are not https")
         return found
 
-    def _request_json(self, url: str, form: dict[str, str] | None = None) -> Any:
+    def _request_json(self, url: str, form: dict[str, str] | None = None, *, token: str | None = None) -> Any:
         """GET a URL, or POST a form, and return the JSON body. A POST's 4xx body is returned too."""
         # The provider decodes both, and would read a plus sign as a space (RFC 6749, section 2.3.1).
         login = (quote(self.client_id, safe=""), quote(self.client_secret, safe="")) if form else None
+        headers = {} if token is None else {"Authorization": f"Bearer {token}"}
         try:
             with open_client(timeout_s=_TIMEOUT_S) as client:
-                response = client.request("POST" if form else "GET", url, data=form, auth=login)
+                response = client.request(
+                    "POST" if form else "GET", url, data=form, auth=login, headers=headers
+                )
             if response.status_code != httpx.codes.OK and not (form and response.is_client_error):
                 raise UnavailableError(f"the identity provider returned HTTP {response.status_code}")
             return response.json()
         except (httpx.HTTPError, ValueError) as error:
             # Log the cause but do not return it: it may name internal hosts.
-            logging.getLogger(__name__).warning("the identity provider is not responding: %s", error)
+            logger.warning("the identity provider is not responding: %s", error)
             raise UnavailableError("the identity provider is not responding") from error
 
 
-def _texts(value: object) -> frozenset[str]:
-    """Return a claim's string values; it may be one string or a list."""
+def _texts(value: object) -> frozenset[str] | None:
+    """Return a claim's string values, or None unless it is one string or a list."""
     if isinstance(value, str):
         return frozenset((value,))
     if isinstance(value, list):
         return frozenset(each for each in value if isinstance(each, str))
-    return frozenset()
+    return None

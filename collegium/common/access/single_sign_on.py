@@ -10,6 +10,9 @@ from collegium.common.web.errors import NotAllowedError, UnauthenticatedError
 
 _Role = TypeVar("_Role")
 
+MAX_CODE_CHARACTERS = 8192
+"""No authorization code that fits into a request line is refused. Those of Entra ID exceed 2,000."""
+
 
 @dataclass(frozen=True)
 class OidcAttempt:
@@ -47,14 +50,25 @@ class OidcAttempt:
 
 @dataclass(frozen=True)
 class OidcIdentity:
-    """A user as the identity provider describes them. `values` are the values of the role claim."""
+    """A user as the identity provider describes them.
+
+    `values` are those of the role claim. None means that the provider sent no such claim, so the user's
+    groups are unknown.
+    """
 
     subject: str
     name: str
-    values: frozenset[str]
+    values: frozenset[str] | None
 
     def find_role(self, roles: Mapping[str, _Role]) -> _Role:
         """Return the role of the first group in `roles` that the user is in, or raise `NotAllowedError`."""
+        if self.values is None:
+            raise NotAllowedError(
+                "the identity provider did not list your groups: you have none, too many for a token, or it "
+                "does not send the role claim; ask its administrator to send the groups that are assigned to "
+                "this application",
+                code="role_claim_missing",
+            )
         for group, role in roles.items():
             if group in self.values:
                 return role

@@ -63,6 +63,7 @@ error-invalid_governance_action = Dies ist keine gültige Datei einer Governance
 error-other_action = Diese Datei gehört zu einer anderen Governance-Aktion.
 error-unauthenticated = Die Anmeldung ist fehlgeschlagen.
 error-not_allowed = Dazu fehlt Ihnen die Berechtigung.
+error-role_claim_missing = Der Identitätsanbieter hat Ihre Gruppen nicht genannt. Bitten Sie dessen Administration, sie zu senden.
 error-not_found = Der angeforderte Eintrag wurde nicht gefunden.
 error-conflict = Die Anfrage widerspricht dem aktuellen Zustand.
 error-unavailable = Der Dienst ist vorübergehend nicht verfügbar.

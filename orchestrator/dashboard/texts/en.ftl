@@ -63,6 +63,7 @@ error-invalid_governance_action = This is not a valid governance action file.
 error-other_action = This file belongs to a different governance action.
 error-unauthenticated = Sign-in failed.
 error-not_allowed = You do not have permission to do this.
+error-role_claim_missing = The identity provider did not list your groups. Ask its administrator to send them.
 error-not_found = The requested item was not found.
 error-conflict = The request conflicts with the current state.
 error-unavailable = The service is temporarily unavailable.

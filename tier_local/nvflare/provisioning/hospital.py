@@ -70,7 +70,7 @@ class OidcSettings(BaseModel):
     client_id: str = "collegium"
     """The console's client ID. Its secret is in the file `api/oidc.secret`."""
     role_claim: str = "groups"
-    """The claim of the ID token that lists a person's groups."""
+    """The claim that lists a person's groups, in the ID token or else in UserInfo."""
     scopes: tuple[str, ...] = ()
     """The provider's scopes to request besides openid, profile and email."""
     roles: Annotated[dict[str, Scope], Field(min_length=1)]

@@ -7,7 +7,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
@@ -132,14 +132,30 @@ def test_user_without_a_group_gets_no_role(hub: Hub) -> None:
     assert SESSION_COOKIE not in hub.browser.cookies
 
 
-def test_user_who_lost_their_role_loses_their_sessions(hub: Hub) -> None:
+@pytest.mark.parametrize(
+    ("name", "status", "is_kept"),
+    [
+        ("carl", 401, False),
+        ("carl-userinfo", 401, False),
+        ("ada-userinfo", 200, True),
+        ("no-claim", 401, True),
+    ],
+)
+def test_only_a_claim_without_a_role_ends_a_users_sessions(hub, name, status, is_kept):
     services = hub.browser.app.state.services  # type: ignore[attr-defined]
     earlier = services[UserService].record_sso_sign_in(
-        OidcIdentity("carl", "carl", frozenset()), RoleGrant("admin")
+        OidcIdentity(name, name, frozenset()), RoleGrant("admin")
     )
     cookie = services[SessionService].open(earlier)
-    assert follow_callback(hub, sign_in_at_provider(hub.begin(), "carl")).status_code == 401
-    assert services[SessionService].authenticate(cookie) is None
+    assert follow_callback(hub, sign_in_at_provider(hub.begin(), name)).status_code == status
+    assert (services[SessionService].authenticate(cookie) is not None) == is_kept
+
+
+def test_wrong_client_secret_is_not_blamed_on_the_user(issuer, caplog):
+    provider, attempt = replace(provider_at(issuer), client_secret="expired"), OidcAttempt.from_secret("mine")
+    with pytest.raises(UnavailableError):
+        provider.finish(attempt, DONE, "code", None)
+    assert "invalid_client" in caplog.text
 
 
 def test_redirect_includes_pkce_state_and_nonce(hub: Hub, issuer: str) -> None:
@@ -244,6 +260,7 @@ def fake_issuer(change: Callable[[FakeProvider], None]) -> Iterator[str]:
             responses = {
                 "/.well-known/openid-configuration": liar.discovery,
                 "/keys": {"keys": [liar.key.as_dict(private=False)]},
+                "/userinfo": {"sub": "eve", "groups": ["consortium-admins"]},
                 "/elsewhere": {"keys": [liar.key.as_dict(private=False)]},
             }
             body = json.dumps(responses.get(self.path) or self._token()).encode()
@@ -278,6 +295,7 @@ def fake_issuer(change: Callable[[FakeProvider], None]) -> Iterator[str]:
         "authorization_endpoint": f"{url}/authorize",
         "token_endpoint": f"{url}/token",
         "jwks_uri": f"{url}/keys",
+        "userinfo_endpoint": f"{url}/userinfo",
     }
     change(liar)
     thread = threading.Thread(target=server.serve_forever, daemon=True)
@@ -307,6 +325,13 @@ def without(name: str) -> Callable[[FakeProvider], None]:
     return lambda liar: liar.claims.pop(name) and None
 
 
+def test_long_authorization_code_is_accepted(tmp_path):
+    with fake_issuer(lambda liar: None) as url, hub_at(url, tmp_path, new_database(tmp_path)) as hub:
+        hub.browser.cookies.set(ATTEMPT_COOKIE, "mine")
+        query = {"code": "c" * 7000, "state": OidcAttempt.from_secret("mine").state}
+        assert hub.browser.get("/login/sso/done", params=query).status_code == 200
+
+
 def test_honest_fake_provider_is_accepted() -> None:
     with fake_issuer(lambda liar: None) as url:
         user = finish(url)
@@ -324,6 +349,7 @@ def test_honest_fake_provider_is_accepted() -> None:
         (without("exp"), UnauthenticatedError),
         (without("nonce"), UnauthenticatedError),
         (without("sub"), UnauthenticatedError),
+        (without("groups"), UnauthenticatedError),
         (other_key, UnauthenticatedError),
         (lambda liar: setattr(liar, "redirects", True), UnavailableError),
         (lambda liar: liar.discovery.update(issuer="http://evil.test"), UnavailableError),
