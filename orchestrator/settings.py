@@ -86,7 +86,7 @@ class Settings(BaseSettings):
     confirmations: Annotated[int, Field(ge=0, le=10_000)] = 12
     """Confirmations until a block counts as final; 0 for chains with instant finality."""
     stuck_after_s: Annotated[int, Field(ge=1)] = 60
-    """Seconds until a pending transaction is replaced with a higher fee."""
+    """Seconds until a pending or refused transaction is replaced with other fees."""
     max_fee_gwei: Annotated[int, Field(ge=1)] = 500
     """Maximum fee per unit of gas."""
     node_gas_daily: Annotated[int, Field(ge=0)] = NODE_GAS_DAILY

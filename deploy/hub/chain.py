@@ -2,26 +2,28 @@
 
 import time
 from collections.abc import Iterator
-from typing import Annotated
+from typing import Annotated, get_args
 
 from pydantic import BaseModel, Field
 
 from collegium.common.chain.bindings import ContractReader
 from collegium.common.chain.client import Rpc
 from collegium.common.chain.evm_probe import probe_block_semantics
+from collegium.common.chain.gas_costs import fetch_gas_costs
 from collegium.common.chain.key_file import read_key
 from collegium.common.chain.provider_check import check_provider
 from collegium.common.cli.output import CommandError, bad_input, print_status
 from collegium.common.system.checks import Check, failed, note, ok
 from collegium.verify.deployed import describe_wrong_contracts
+from contracts.protocol.abi import ContractName
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.signatures import derive_address
 from deploy.hub.expiry_checks import check_gas_balance, count_affordable_rounds, gas_price_wei
 from orchestrator.chain.deploy import deploy
 from orchestrator.settings import Settings
 
-DEPLOYMENT_GAS = 30_000_000
-"""Gas for deploying all contracts, with a safety margin."""
+_PRICE_MARGIN = 3
+"""A transaction offers twice the base fee, for 1.5 times its gas."""
 _BALANCE_POLL_S = 3.0
 
 
@@ -73,9 +75,13 @@ def deploy_contracts(settings: Settings, plan: DeploymentPlan, gas_timeout_s: fl
     return deploy(settings.chain_rpc_url(), read_key(settings.relayer_key()), **arguments)
 
 
+def estimate_deployment_gas(chain: Rpc) -> int:
+    """Return the approximate gas for deploying all contracts on this chain."""
+    return sum(map(fetch_gas_costs(chain).estimate_creation, get_args(ContractName)))
+
+
 def _wait_for_gas(chain: Rpc, relayer: str, timeout_s: float) -> None:
-    # A transaction offers twice the base fee.
-    needed_wei = 2 * DEPLOYMENT_GAS * gas_price_wei(chain)
+    needed_wei = _PRICE_MARGIN * estimate_deployment_gas(chain) * gas_price_wei(chain)
     deadline_s, reported_wei = time.monotonic() + timeout_s, None
     while (balance_wei := chain.request_int("eth_getBalance", relayer, "latest")) < needed_wei:
         message = (
@@ -127,6 +133,8 @@ def check_chain(settings: Settings) -> Iterator[Check]:
         yield failed(
             "relayer", f"not allowed to request rounds: the council must approve name_helper helper={relayer}"
         )
+    if (price_wei := gas_price_wei(chain)) > settings.outbox_rules().max_fee_wei:
+        yield failed("gas price", f"gas costs {price_wei / 1e9:.3g} gwei, so rounds wait: raise max_fee_gwei")
     rounds = count_affordable_rounds(chain, relayer)
     if sentence := check_gas_balance(rounds, relayer, ()):
         yield (note if rounds else failed)("gas", sentence)

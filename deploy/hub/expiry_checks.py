@@ -10,6 +10,7 @@ from sqlalchemy import select
 
 from collegium.common.chain.client import Rpc
 from collegium.common.chain.fees import fetch_gas_prices
+from collegium.common.chain.gas_costs import fetch_gas_costs
 from contracts.protocol.terms import DAY_S
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.chain.projection.state import TaskState
@@ -19,7 +20,9 @@ from orchestrator.settings import Settings
 
 WARNING_WINDOW_S = 30 * DAY_S
 ROUND_GAS = 13_000_000
-"""Gas for a round of 16 networks with a treasury and the default terms, rounded up."""
+"""Gas for a round of 16 networks with a treasury and the default terms, rounded up, under Cancun."""
+_CANCUN_SLOT_GAS, _ROUND_SLOTS = 22_100, 270
+"""The gas of a new storage slot under Cancun, and about how many such a round fills."""
 _MIN_ROUNDS = 30
 _TIMEOUT_S = 10.0
 
@@ -89,10 +92,15 @@ def gas_price_wei(chain: Rpc) -> int:
     return (prices.base_fee_wei or 0) + prices.tip_wei
 
 
+def estimate_round_gas(chain: Rpc) -> int:
+    """Return the gas of a round of 16 networks at the chain's cost of storage."""
+    return ROUND_GAS + _ROUND_SLOTS * max(0, fetch_gas_costs(chain).new_slot - _CANCUN_SLOT_GAS)
+
+
 def count_affordable_rounds(chain: Rpc, account: str) -> int:
     """Return how many rounds an account can pay for at the current gas price."""
     balance_wei, price_wei = chain.request_int("eth_getBalance", account, "latest"), gas_price_wei(chain)
-    return balance_wei // (ROUND_GAS * price_wei) if price_wei else 1 << 32
+    return balance_wei // (estimate_round_gas(chain) * price_wei) if price_wei else 1 << 32
 
 
 def check_gas_balance(rounds: int, relayer: str, tasks: Iterable[TaskState]) -> str | None:

@@ -6,6 +6,7 @@ from typing import Any
 
 from collegium.common.chain.bindings import LogDecoder
 from collegium.common.chain.client import TIMEOUT_S, EndpointPool, Rpc
+from collegium.common.chain.fees import fetch_gas_prices
 from collegium.common.chain.key_file import read_key
 from collegium.common.chain.reverts import lookup_error_name
 from collegium.common.chain.sender import TransactionSender
@@ -71,6 +72,9 @@ class RpcTransactionLane(TransactionSender):
             except ContractRevertError as error:
                 refused[index] = error.reason
         estimates = self._estimate_all(messages.values())
+        prices = fetch_gas_prices(self._rpc)
+        # Leave room for the margin.
+        max_gas = min(self._max_batch_gas, prices.block_gas_limit * 2 // 3)
         taken: list[int] = []
         gas = size_bytes = 0
         for index, estimate in zip(messages, estimates, strict=True):
@@ -78,7 +82,7 @@ class RpcTransactionLane(TransactionSender):
                 refused[index] = estimate.reason
                 continue
             after_gas, after_bytes = gas + estimate, size_bytes + messages[index].size_in_batch_bytes
-            if not taken or (after_gas <= self._max_batch_gas and after_bytes <= _MAX_BATCH_BYTES):
+            if not taken or (after_gas <= max_gas and after_bytes <= _MAX_BATCH_BYTES):
                 taken.append(index)
                 gas, size_bytes = after_gas, after_bytes
         if not taken:
@@ -89,7 +93,8 @@ class RpcTransactionLane(TransactionSender):
                 self._deployment, "Rounds", "relay", [messages[index].data for index in taken]
             )
         gas += min(len(taken) - 1, _WALLETS) * _WALLET_GAS
-        return SignedBatch(self._sign_fields(*self._build_fields(data, gas, nonce)), tuple(taken), refused)
+        transaction = self._sign_fields(*self._build_fields(data, gas, nonce, prices))
+        return SignedBatch(transaction, tuple(taken), refused)
 
     def receipt(self, transaction_hash: str) -> Receipt | None:
         """Return a transaction's receipt, or None if it is not mined yet."""

@@ -111,6 +111,11 @@ class Expire:
 
 
 @dataclass(frozen=True)
+class FillBlock:
+    """Changes nothing, but makes a chain without empty blocks add a block."""
+
+
+@dataclass(frozen=True)
 class BookRound:
     """Records a task's next closed round in the treasury and collects its fines."""
 
@@ -229,6 +234,7 @@ Call = (
     | AnnounceEarlyEnd
     | EndPhaseEarly
     | Expire
+    | FillBlock
     | TreasuryCall
     | NodeMessageCall
     | RoundMessageCall
@@ -340,6 +346,7 @@ CALLS: dict[type[Call], tuple[str, ContractName, str]] = {
     AnnounceEarlyEnd: ("announce_early_end", "Rounds", "announceEarlyEnd"),
     EndPhaseEarly: ("end_phase_early", "Rounds", "endPhaseEarly"),
     Expire: ("expire", "Tasks", "expire"),
+    FillBlock: ("fill_block", "Tasks", "taskCount"),
     BookRound: ("book", "Treasury", "book"),
     Claim: ("claim", "Treasury", "claim"),
     Withdraw: ("withdraw", "Treasury", "withdraw"),
@@ -363,7 +370,7 @@ class OutboxRules:
     confirmations: int = 12
     """The number of later blocks after which a block counts as final."""
     stuck_after_s: int = 60
-    """How long a transaction may stay pending before it is replaced, if fees have risen above its offer."""
+    """How long a transaction may stay pending or refused before it is replaced with other fees."""
     max_fee_wei: int = DEFAULT_MAX_FEE_WEI
     """The most that a transaction offers per unit of gas."""
     max_batch_gas: int = 8_000_000

@@ -37,6 +37,7 @@ from orchestrator.rounds.flower.coordinators import CoordinatorRuns
 from orchestrator.rounds.flower.ports import FlowerRuns
 from orchestrator.settings import Settings
 from orchestrator.worker.absentees import AbsenteeTracker
+from orchestrator.worker.block_filler import BlockFiller
 from orchestrator.worker.housekeeping import delete_expired_rows
 from orchestrator.worker.idle import IdleSchedule
 from orchestrator.worker.indexer import Indexer
@@ -82,6 +83,7 @@ class Worker:
         work_evidence: Computes the evidence that proposals hold new work.
         quality: Pauses the private tasks that should not go on.
         idle: Skips iterations while nothing happens.
+        filler: Makes an idle chain add the blocks that tasks wait for.
     """
 
     indexer: Indexer
@@ -103,6 +105,7 @@ class Worker:
     work_evidence: WorkEvidenceTracker | None = None
     quality: QualityReviewer | None = None
     idle: IdleSchedule | None = None
+    filler: BlockFiller | None = None
     _check_again_s: float = 0.0
     _decide_again_s: float = 0.0
     _sweep_again_s: float = 0.0
@@ -216,6 +219,8 @@ class Worker:
         for run in decided.runs:
             if self.coordinators is not None:
                 self.coordinators.start(run)
+        if self.filler is not None:
+            self.filler.run_once()
         self._decide_again_s = time.monotonic() + _DECIDE_EVERY_S
         return decided.has_queued
 
@@ -284,6 +289,8 @@ def build_worker(settings: Settings, flower: FlowerRuns | None = None) -> Worker
         quality=QualityReviewer(database, artifacts, clock),
         # Only an iteration renews the lease.
         idle=IdleSchedule(database, reader.head, min(_IDLE_POLLS * settings.poll_s, settings.lease_s / 3)),
+        # The built-in chain adds those blocks itself.
+        filler=None if deployment.has_builtin_chain else BlockFiller(database, clock),
     )
 
 

@@ -38,6 +38,8 @@ class Quirks:
     lacks: tuple[str, ...] = ()
     """Unsupported RPC methods."""
     supports_pending: bool = True
+    ignores_pending: bool = False
+    """Calls on the pending block run in the latest one, as on Besu."""
     block_hash_filter: Literal["known", "refused", "ignored"] = "known"
     logs_require_address: bool = False
     long_extra_data: bool = False
@@ -211,6 +213,8 @@ class Provider:
             raise InjectedRpcError("null in a call object")
         if "pending" in parameters and not quirks.supports_pending:
             raise InjectedRpcError("unknown block")
+        if "pending" in parameters and quirks.ignores_pending and method != "eth_getTransactionCount":
+            return request | {"params": ["latest" if each == "pending" else each for each in parameters]}
         if method == "eth_sendRawTransaction" and quirks.base_fee == "none" and parameters[0][:4] == "0x02":
             raise InjectedRpcError("transaction type not supported")
         if method != "eth_getLogs":

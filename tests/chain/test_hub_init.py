@@ -93,7 +93,12 @@ def test_init_resumes_after_a_kill_before_each_file(hub: HubFolder, monkeypatch:
                 continue
     assert len(died_at) > 15
     checks = hub.run("hub", "doctor")["checks"]
-    assert {each["name"] for each in checks if each["state"] != "ok"} <= {"users", "hub", "disk"}
+    assert {each["name"] for each in checks if each["state"] != "ok"} <= {
+        "users",
+        "hub",
+        "disk",
+        "rpc_url, empty blocks",
+    }
 
 
 def test_invalid_init_options_cost_no_gas(hub: HubFolder) -> None:

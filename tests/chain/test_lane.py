@@ -68,7 +68,12 @@ def test_out_of_range_arguments_are_a_permanent_error(consortium: ChainConsortiu
 
 @pytest.mark.parametrize(
     ("estimate", "block_gas_limit", "expected"),
-    [(100_000, 30_000_000, 150_000), (14_000_000, 30_000_000, 2**24), (14_000_000, 15_000_000, 15_000_000)],
+    [
+        (100_000, 30_000_000, 150_000),
+        (14_000_000, 30_000_000, 2**24),
+        (14_000_000, 15_000_000, 15_000_000),
+        (38_000_000, 200_000_000, 57_000_000),
+    ],
 )
 def test_the_gas_margin_stays_within_what_chains_accept(
     estimate: int, block_gas_limit: int, expected: int

@@ -192,7 +192,9 @@ def test_provider_check_reports_missing_capabilities(played: ChainConsortium) ->
 
     def not_ok(url: str, for_hub: bool = True, **changes: object) -> dict[str, str]:
         found = check_provider(url, played.deployment.model_copy(update=changes), for_hub=for_hub)
-        return {each.name: each.state for each in found if each.state != "ok" and each.name != "clock"}
+        # These two depend on what other tests have done to the chain.
+        found = [each for each in found if each.name not in ("clock", "empty blocks")]
+        return {each.name: each.state for each in found if each.state != "ok"}
 
     url = played.anvil.rpc_url
     assert not_ok(url) == {}
@@ -200,6 +202,8 @@ def test_provider_check_reports_missing_capabilities(played: ChainConsortium) ->
     assert not_ok(url, lens="0x" + "12" * 20) == {"contracts": "failed"}
     with running_provider(url, QUIRKS["many at once"]) as provider:
         assert not_ok(provider.url) == {"logs": "note", "pending block": "note"}
+    with running_provider(url, Quirks(ignores_pending=True)) as provider:
+        assert not_ok(provider.url) == {"pending block": "note"}
     with running_provider(url, Quirks(logs_require_address=True)) as provider:
         assert (not_ok(provider.url), not_ok(provider.url, for_hub=False)) == ({"logs": "failed"}, {})
     for alter in (without_bloom, without_logs):

@@ -58,7 +58,8 @@ def test_a_round_on_hardhats_node(tmp_path: Path) -> None:
         url = snapshot.chain.anvil.rpc_url
         play_a_round(snapshot, url)
         with snapshot.case("Hardhat") as hub:
-            assert {each.state for each in check_provider(url, hub.deployment, for_hub=True)} == {"ok"}
+            findings = check_provider(url, hub.deployment, for_hub=True)
+            assert {each.name for each in findings if each.state != "ok"} <= {"empty blocks"}
 
 
 def test_exhausted_quota_is_reported_and_the_round_resumes(initial: Snapshot) -> None:

@@ -75,6 +75,13 @@ def probe_block_semantics(rpc: Rpc, block: int) -> BlockSemantics:
     return BlockSemantics(hashes_match=parse_bytes(parent.get("hash"), "hash of a block") == parent_hash)
 
 
+def has_pending_block(rpc: Rpc) -> bool:
+    """Return whether calls on the pending block run after the latest block. Besu runs them in it."""
+    head = rpc.request_int("eth_blockNumber")
+    result = _execute(rpc, _BLOCK_CODE, "pending", length=2 * _WORD_BYTES)
+    return rpc.endpoints.all[0].supports_pending.value and int.from_bytes(result[:_WORD_BYTES]) != head
+
+
 def _execute(rpc: Rpc, code: str, block: str, length: int | None = None) -> bytes:
     return parse_bytes(
         rpc.request("eth_call", {"data": code}, block), "result of the EVM probe", length=length

@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 
 from collegium.common.chain.client import Rpc
+from collegium.common.chain.endpoint import RpcRequest
 from collegium.common.chain.errors import RpcRejectedError
 from collegium.common.chain.values import parse_object, parse_quantity
 
@@ -23,23 +24,19 @@ class GasPrices:
 def fetch_gas_prices(rpc: Rpc) -> GasPrices:
     """Return the latest block's base fee and gas limit, and the endpoint's suggested priority fee.
 
-    On chains without EIP-1559 fees, the priority fee is derived from `eth_gasPrice`.
+    The priority fee is at least `eth_gasPrice` minus the base fee, because only that method shows the minimum
+    price that the chain's nodes set.
 
     Raises:
         ChainError: The endpoint failed, or its response is invalid.
     """
+    requests: list[RpcRequest] = [("eth_gasPrice", ()), ("eth_getBlockByNumber", ("latest", False))]
     try:
-        tip, header = rpc.batch(
-            [("eth_maxPriorityFeePerGas", ()), ("eth_getBlockByNumber", ("latest", False))]
-        )
+        tip, price, header = rpc.batch([("eth_maxPriorityFeePerGas", ()), *requests])
     except RpcRejectedError:
-        tip, header = None, rpc.head()
+        tip, (price, header) = None, rpc.batch(requests)
     base_fee = parse_object(header, "newest block").get("baseFeePerGas")
     base_fee_wei = None if base_fee is None else parse_quantity(base_fee, "base fee")
-    if tip is not None and base_fee_wei:
-        tip_wei = parse_quantity(tip, "tip")
-    else:
-        # With a base fee of zero or none, only eth_gasPrice shows the minimum price that the chain's nodes
-        # set.
-        tip_wei = max(0, rpc.request_int("eth_gasPrice") - (base_fee_wei or 0))
+    suggested_wei = parse_quantity(tip, "tip") if tip is not None and base_fee_wei else 0
+    tip_wei = max(suggested_wei, parse_quantity(price, "gas price") - (base_fee_wei or 0))
     return GasPrices(base_fee_wei, tip_wei, parse_quantity(header.get("gasLimit"), "gas limit"))

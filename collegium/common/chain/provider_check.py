@@ -1,15 +1,24 @@
 """Tests whether an RPC provider supports what Collegium needs. Sends no transactions."""
 
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import pairwise
 
 from collegium.common.chain.client import Rpc
 from collegium.common.chain.endpoint import MAX_BATCH_REQUESTS, Endpoint
 from collegium.common.chain.errors import ChainError, ContractRevertError, RpcUnavailableError
-from collegium.common.chain.evm_probe import EVM_VERSION, UnsupportedEvmError, require_evm_version
+from collegium.common.chain.evm_probe import (
+    EVM_VERSION,
+    UnsupportedEvmError,
+    has_pending_block,
+    require_evm_version,
+)
 from collegium.common.chain.fees import fetch_gas_prices
+from collegium.common.chain.gas_costs import fetch_gas_costs
 from collegium.common.chain.logs import DEFAULT_RANGE_BLOCKS, fetch_block_logs, iter_log_ranges
+from collegium.common.chain.transactions import MAX_TRANSACTION_GAS
 from collegium.common.chain.values import parse_quantity
 from collegium.common.system.checks import Check, CheckState
 from collegium.common.system.clock_skew import CLOCK_SKEW_WARNING_S, MAX_CLOCK_SKEW_S, describe_clock_skew
@@ -18,6 +27,7 @@ from contracts.protocol.events import emitter_addresses
 from contracts.protocol.views import calldata
 
 _FEW_BLOCKS = 500
+_RECENT_BLOCKS = 32
 _OLD_BLOCK_S = 600
 _NO_TASK = (1 << 64) - 1
 
@@ -35,7 +45,7 @@ def check_provider(
     Args:
         endpoint: The endpoint, or its URL.
         deployment: The deployed contracts, or None to skip the tests that need them.
-        for_hub: Also test what only the hub needs: EVM version, batches, fees and the pending block.
+        for_hub: Also test what only the hub needs: EVM version, batches, fees, gas limit and blocks.
     """
     rpc = Rpc(endpoint, deployment.chain_id if deployment else None)
     findings: list[Check] = []
@@ -62,11 +72,14 @@ def _checks(
         yield "EVM version", partial(_evm_version, rpc)
         yield "batches", partial(_batches, rpc)
         yield "fees", partial(_fees, rpc)
+        yield "gas limit", partial(_gas_limit, rpc, deployment)
     if deployment is not None:
         yield "contracts", partial(_contracts, rpc, deployment)
         yield "logs", partial(_logs, rpc, deployment, for_hub)
         if for_hub:
             yield "pending block", partial(_pending, rpc, deployment)
+        if for_hub and not deployment.has_builtin_chain:
+            yield "empty blocks", partial(_empty_blocks, rpc)
 
 
 def _endpoint(rpc: Rpc) -> _Outcome:
@@ -112,6 +125,16 @@ def _fees(rpc: Rpc) -> _Outcome:
     return "ok", f"the base fee is {prices.base_fee_wei} wei, and the suggested tip {prices.tip_wei} wei"
 
 
+def _gas_limit(rpc: Rpc, deployment: Deployment | None) -> _Outcome:
+    limit, costs = fetch_gas_prices(rpc).block_gas_limit, fetch_gas_costs(rpc)
+    summary = f"a block holds {limit:,} gas"
+    if deployment is None and limit < (needed := costs.estimate_creation("Rounds")):
+        return "failed", f"{summary}, and the largest contract needs about {needed:,}; raise that limit"
+    if limit < MAX_TRANSACTION_GAS:
+        return "note", f"{summary}, and the largest rounds need {MAX_TRANSACTION_GAS:,}; raise that limit"
+    return "ok", summary
+
+
 def _contracts(rpc: Rpc, deployment: Deployment) -> _Outcome:
     if rpc.request("eth_getCode", deployment.lens, "latest") == "0x":
         return (
@@ -153,9 +176,21 @@ def _logs(rpc: Rpc, deployment: Deployment, for_hub: bool) -> _Outcome:
 def _pending(rpc: Rpc, deployment: Deployment) -> _Outcome:
     rpc.estimate_gas([{"to": deployment.tasks, "data": "0x" + calldata("Tasks", "taskCount").hex()}])
     rpc.call(deployment.tasks, calldata("Tasks", "taskCount"), "pending")
-    if rpc.endpoints.all[0].supports_pending.value:
+    if has_pending_block(rpc):
         return "ok", "calls on the pending block are supported"
+    return "note", "no pending block, so phases end one block later"
+
+
+def _empty_blocks(rpc: Rpc) -> _Outcome:
+    """A busy chain shows no empty block, so a steady interval counts too."""
+    headers = rpc.headers(range(1, rpc.request_int("eth_blockNumber") + 1)[-_RECENT_BLOCKS:])
+    times_unix_s = [parse_quantity(each.get("timestamp"), "time of a block") for each in headers]
+    intervals = Counter(later - earlier for earlier, later in pairwise(times_unix_s) if later > earlier)
+    is_steady = 2 * max(intervals.values(), default=0) > len(headers)
+    if is_steady or any(each.get("transactions") == [] for each in headers):
+        return "ok", "the chain adds blocks by itself"
     return (
         "note",
-        "no pending block: phases end one block later, and the chain must produce empty blocks",
+        "the chain seems to add blocks only for transactions, so the hub pays for one when a round waits for "
+        "a block; if its blocks are final at once, set confirmations to 0",
     )

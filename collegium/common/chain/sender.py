@@ -11,10 +11,11 @@ from collegium.common.chain.errors import (
     NonceUsedError,
     TransactionFailedError,
 )
-from collegium.common.chain.fees import fetch_gas_prices
+from collegium.common.chain.fees import GasPrices, fetch_gas_prices
 from collegium.common.chain.safe_web3 import Account, open_web3, reprice_transaction
 from collegium.common.chain.transactions import (
     DEFAULT_MAX_FEE_WEI,
+    MAX_TRANSACTION_GAS,
     CallData,
     FeeEstimate,
     Fees,
@@ -26,18 +27,19 @@ from collegium.common.system.retry import build_retrying
 RECEIPT_TIMEOUT_S = 180.0
 _GAS_MARGIN_PERCENT = 150
 """Gas limit as a percentage of the estimate: earlier transactions may change how much work a call does."""
-_MAX_TRANSACTION_GAS = 2**24
-"""Chains with EIP-7825 reject a higher gas limit. The largest rounds need most of it."""
 _BASE_FEE_MULTIPLE = 2
 """The base fee may double before the transaction is priced out."""
+_MAX_TOTAL_FEE_WEI = 10**18
+"""By default, Geth's RPC refuses a transaction whose gas limit times its maximum fee is higher."""
 _INITIAL_POLL_S = 0.02
 _MAX_POLL_S = 0.5
 
 
 def choose_gas_limit(estimate: int, block_gas_limit: int) -> int:
     """Add a margin to a gas estimate, as far as the limits of a transaction and of a block allow."""
-    with_margin = min(estimate * _GAS_MARGIN_PERCENT // 100, _MAX_TRANSACTION_GAS)
-    return min(max(estimate, with_margin), block_gas_limit)
+    # An estimate above the limit of a transaction shows that the chain has no such limit.
+    limit = MAX_TRANSACTION_GAS if estimate <= MAX_TRANSACTION_GAS else block_gas_limit
+    return min(estimate * _GAS_MARGIN_PERCENT // 100, limit, block_gas_limit)
 
 
 class TransactionSender:
@@ -74,8 +76,13 @@ class TransactionSender:
         return FeeEstimate(prices.base_fee_wei or 0, prices.tip_wei)
 
     def sign_replacement(self, transaction: SignedTransaction, fees: Fees) -> SignedTransaction:
-        """Sign, without sending, a replacement for a pending transaction: same nonce, new fees."""
-        return self._sign_fields(reprice_transaction(transaction.raw, fees.max_wei, fees.tip_wei), fees)
+        """Sign, without sending, a replacement for a pending transaction: same nonce, new fees.
+
+        Its gas limit is lowered if that of a block has fallen below it.
+        """
+        fields = reprice_transaction(transaction.raw, fees.max_wei, fees.tip_wei)
+        gas = min(fields["gas"], fetch_gas_prices(self._rpc).block_gas_limit)
+        return self._sign_fields(fields | {"gas": gas}, fees)
 
     def broadcast(self, transaction: SignedTransaction) -> None:
         """Send a signed transaction to the chain. Sending it twice is harmless.
@@ -164,10 +171,15 @@ class TransactionSender:
             raise estimate
         return estimate
 
-    def _build_fields(self, data: CallData, gas: int, nonce: int) -> tuple[dict[str, Any], Fees]:
-        prices, limit = fetch_gas_prices(self._rpc), self._max_fee_wei
-        base_fee_wei = prices.base_fee_wei or 0
+    def _build_fields(
+        self, data: CallData, gas: int, nonce: int, prices: GasPrices | None = None
+    ) -> tuple[dict[str, Any], Fees]:
+        prices, limit = prices or fetch_gas_prices(self._rpc), self._max_fee_wei
+        base_fee_wei, gas = prices.base_fee_wei or 0, choose_gas_limit(gas, prices.block_gas_limit)
         max_wei = _BASE_FEE_MULTIPLE * base_fee_wei + prices.tip_wei
+        # If even the current price exceeds Geth's limit, only an endpoint without it can help.
+        if gas * (base_fee_wei + prices.tip_wei) <= _MAX_TOTAL_FEE_WEI < gas * max_wei:
+            max_wei = _MAX_TOTAL_FEE_WEI // gas
         if limit is not None:
             if limit < base_fee_wei:
                 raise ChainError(f"the base fee of {base_fee_wei} wei is above the limit of {limit}")
@@ -178,7 +190,7 @@ class TransactionSender:
             "nonce": nonce,
             "to": data.to or b"",
             "data": data.data,
-            "gas": choose_gas_limit(gas, prices.block_gas_limit),
+            "gas": gas,
         }
         if prices.base_fee_wei is None:
             return fields | {"gasPrice": max_wei}, fees

@@ -7,6 +7,8 @@ from eth_utils.address import to_canonical_address, to_checksum_address
 from eth_utils.crypto import keccak
 
 DEFAULT_MAX_FEE_WEI = 500 * 10**9
+MAX_TRANSACTION_GAS = 2**24
+"""Chains with EIP-7825 reject a higher gas limit. The largest rounds need most of it."""
 
 
 def compute_contract_address(sender: str, nonce: int) -> str:

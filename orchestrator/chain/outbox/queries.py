@@ -1,6 +1,6 @@
 """Database access for the outbox. Status changes use optimistic locking on the previous status."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import fields, replace
 from itertools import groupby
 from typing import Any, cast
@@ -23,7 +23,7 @@ from orchestrator.chain.outbox.rules import (
     reset_to_queued,
 )
 from orchestrator.chain.outbox.tables import IntentRow, TransactionRow
-from orchestrator.chain.ports import Call
+from orchestrator.chain.ports import CALLS, Call
 from orchestrator.database import Repository
 
 _IN_FLIGHT = tuple(sorted(status.value for status in IN_FLIGHT))
@@ -206,6 +206,15 @@ class OutboxRepository(Repository):
         """Return whether the outbox has a call, of any status, that relays a node's approval of a task."""
         query = select(IntentRow.id).where(
             IntentRow.node == node, IntentRow.task == task, IntentRow.kind == _APPROVAL
+        )
+        return self._session.scalar(query.limit(1)) is not None
+
+    def has_calls_since(self, types: Iterable[type[Call]], status: IntentStatus, unix_s: int) -> bool:
+        """Return whether a call of one of these types has reached this status since `unix_s`."""
+        query = select(IntentRow.id).where(
+            IntentRow.status == status.value,
+            IntentRow.kind.in_([CALLS[each][0] for each in types]),
+            IntentRow.changed_unix_s >= unix_s,
         )
         return self._session.scalar(query.limit(1)) is not None
 

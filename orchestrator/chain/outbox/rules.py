@@ -36,6 +36,8 @@ MAX_RETRY_DELAY_S = 30
 MAX_PAYMENT_RETRY_DELAY_S = 24 * 3600
 """Long, because a token may reject a payee forever and no round waits for a payment."""
 
+_RETRY_TIPS = 5
+
 MAX_REVERTS = 3
 """How often a governance action or a node's message may revert on chain before it is refused."""
 
@@ -144,20 +146,23 @@ def mark_reorganised(intent: Intent, now_unix_s: int) -> Intent:
     )
 
 
-def replacement_fees(paid: Fees, market: FeeEstimate, max_wei: int) -> Fees | None:
+def replacement_fees(
+    paid: Fees, market: FeeEstimate, max_wei: int, *, is_passed_over: bool = False
+) -> Fees | None:
     """Compute the EIP-1559 fees for replacing a stuck transaction.
 
     RPC nodes accept a replacement only if both the maximum fee and the tip rise, here by at least 12.5%.
 
     Args:
-        paid: The highest fees offered so far for this nonce.
+        paid: The fees of the transaction to replace.
         market: The current base fee and typical tip.
         max_wei: The cap on the maximum fee per gas.
+        is_passed_over: Blocks leave it out, so the fees do not suffice, whatever ``market`` says.
 
     Returns:
         The new fees. None if the old ones still suffice, or if no sufficient fees fit under the cap.
     """
-    if market.base_fee_wei <= paid.max_wei and market.tip_wei <= paid.tip_wei:
+    if not is_passed_over and market.base_fee_wei <= paid.max_wei and market.tip_wei <= paid.tip_wei:
         return None
     minimum = Fees(_bump_fee(paid.max_wei), _bump_fee(paid.tip_wei))
     tip_wei = max(minimum.tip_wei, market.tip_wei)
@@ -165,6 +170,18 @@ def replacement_fees(paid: Fees, market: FeeEstimate, max_wei: int) -> Fees | No
     fees = Fees(fees_wei, min(tip_wei, fees_wei))
     is_enough = fees.max_wei >= max(minimum.max_wei, market.base_fee_wei) and fees.tip_wei >= minimum.tip_wei
     return fees if is_enough else None
+
+
+def choose_retry_fees(market: FeeEstimate, retries: int, max_wei: int) -> Fees:
+    """Choose other fees for a transaction that the endpoint has refused, after ``retries`` earlier choices.
+
+    Clients word their refusals differently, so both causes are tried. Against a limit on the total fee or a
+    low balance, the fees cover only the next block's base fee. Against a minimum price, the tip is 1, 2, 4, 8
+    and 16 times the suggested one in turn.
+    """
+    tip_wei = max(1, market.tip_wei) << retries % _RETRY_TIPS
+    fees_wei = min(_bump_fee(market.base_fee_wei) + tip_wei, max_wei)
+    return Fees(fees_wei, min(tip_wei, fees_wei))
 
 
 def _bump_fee(wei: int) -> int:

@@ -8,7 +8,7 @@ from functools import cache, partial
 
 from structlog.contextvars import bound_contextvars
 
-from collegium.common.chain.errors import NonceUsedError
+from collegium.common.chain.errors import NonceUsedError, RpcRejectedError
 from collegium.common.chain.transactions import Fees, SignedTransaction
 from collegium.common.system.clock import has_elapsed
 from collegium.common.web.correlation import correlation_id
@@ -22,6 +22,7 @@ from orchestrator.chain.outbox.rules import (
     Intent,
     Slot,
     call_kind,
+    choose_retry_fees,
     get_call_subject,
     mark_reorganised,
     replacement_fees,
@@ -45,6 +46,8 @@ from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 
 _REBROADCAST_S = 5
+_PASSED_BLOCKS = 3
+"""A stuck transaction that this many further blocks leave out is underpriced."""
 _MAX_FAILURES = 3
 _MAX_FINALISED_PER_PASS = 500
 _MAX_BATCH_SIZE = 100
@@ -109,11 +112,14 @@ class OutboxProcessor:
     clock: WallClock
     rules: OutboxRules
     _sent_unix_s: dict[str, int] = field(default_factory=dict, init=False)
+    _stuck_at_block: dict[str, int] = field(default_factory=dict, init=False)
+    _refused: set[str] = field(default_factory=set, init=False)
+    _retries: dict[int, int] = field(default_factory=dict, init=False)
 
     def run_once(self, *, finalises: bool = True) -> bool:
         """Send the outbox's contract calls, follow up pending transactions; return whether any progressed.
 
-        This spends the relayer's gas. Receipts are stored, and stuck transactions are replaced with higher
+        This spends the relayer's gas. Receipts are stored, and stuck transactions are replaced with other
         fees.
 
         Args:
@@ -181,30 +187,41 @@ class OutboxProcessor:
                 self._sent_unix_s[slot.current.hash] = self.clock.now_unix_s()
                 self._handle_used_nonce(slot)
                 return False
-            # The mempool may have dropped it, or this process never sent it. Send it again, with higher fees
+            # The mempool may have dropped it, or this process never sent it. Send it again, with other fees
             # if needed.
-            self._send(self._repriced(slot))
+            self._send(self._repriced(slot, is_next=slot.nonce == mined_nonce))
             return slot.status in UNSENT
         return False
 
-    def _repriced(self, slot: Slot) -> Slot:
-        """Sign and store a higher-fee replacement if the slot is stuck; return the updated slot."""
-        now_unix_s = self.clock.now_unix_s()
-        is_stuck = has_elapsed(self.rules.stuck_after_s, slot.intents[0].changed_unix_s, now_unix_s)
-        if not is_stuck or slot.sender != self.lane.sender:
-            return slot
-        paid = Fees(
-            max(each.fees.max_wei for each in slot.transactions),
-            max(each.fees.tip_wei for each in slot.transactions),
-        )
-        fees = replacement_fees(paid, self.lane.estimate_fees(), self.rules.max_fee_wei)
+    def _choose_fees(self, slot: Slot, is_next: bool) -> Fees | None:
+        """Return the fees of a replacement if the slot is stuck and others may help."""
+        is_refused = slot.current.hash in self._refused
+        # Retries slow down, because each is stored and some refusals last, such as that of an empty account.
+        delay_s = self.rules.stuck_after_s * (len(slot.transactions) if is_refused else 1)
+        if not has_elapsed(delay_s, slot.intents[0].changed_unix_s, self.clock.now_unix_s()):
+            return None
+        market, max_wei = self.lane.estimate_fees(), self.rules.max_fee_wei
+        if is_refused:
+            retries = self._retries[slot.nonce] = self._retries.get(slot.nonce, -1) + 1
+            return choose_retry_fees(market, retries, max_wei)
+        is_passed_over = False
+        if is_next:
+            head = self.reader.head().number
+            is_passed_over = head >= self._stuck_at_block.setdefault(slot.current.hash, head) + _PASSED_BLOCKS
+        fees = replacement_fees(slot.current.fees, market, max_wei, is_passed_over=is_passed_over)
         if fees is None:
             logger.warning(
                 "nonce %d of %s is stuck: not mined, and its fees are not being raised",
                 slot.nonce,
                 slot.sender,
             )
+        return fees
+
+    def _repriced(self, slot: Slot, is_next: bool) -> Slot:
+        """Sign and store a replacement with other fees if the slot is stuck; return the updated slot."""
+        if slot.sender != self.lane.sender or (fees := self._choose_fees(slot, is_next)) is None:
             return slot
+        now_unix_s = self.clock.now_unix_s()
         transaction = self.lane.sign_replacement(slot.current, fees)
         logger.warning(
             "nonce %d of %s was replaced with a maximum fee of %d wei", slot.nonce, slot.sender, fees.max_wei
@@ -213,10 +230,12 @@ class OutboxProcessor:
             replace(intent, transaction_hash=transaction.hash, changed_unix_s=now_unix_s)
             for intent in slot.intents
         )
+        others = tuple(each for each in slot.transactions if each.hash != transaction.hash)
         with self.database.write() as unit:
-            unit[OutboxRepository].add_transaction(slot.sender, transaction, now_unix_s)
+            if others == slot.transactions:
+                unit[OutboxRepository].add_transaction(slot.sender, transaction, now_unix_s)
             unit[OutboxRepository].save_all(intents, slot.status)
-        return replace(slot, intents=intents, transactions=(*slot.transactions, transaction))
+        return replace(slot, intents=intents, transactions=(*others, transaction))
 
     def _fill_gap(self, mined_nonce: int, waiting: set[int]) -> bool:
         """Rebroadcast transactions that have no intent any more but whose nonce blocks later ones.
@@ -253,12 +272,16 @@ class OutboxProcessor:
         except NonceUsedError:
             self._handle_used_nonce(slot)
             return
-        except ChainError:
+        except ChainError as error:
+            if isinstance(error, RpcRejectedError):
+                self._refused.add(slot.current.hash)
             # Not an error if the mempool holds another transaction of this slot that pays more.
             if not any(
                 self.lane.has_transaction(each.hash) for each in slot.transactions if each != slot.current
             ):
                 raise
+        else:
+            self._refused.discard(slot.current.hash)
         after = {IntentStatus.SIGNED: IntentStatus.SENT, IntentStatus.REORGED: IntentStatus.RESENT}
         if slot.status in after:
             sent = [
@@ -293,6 +316,9 @@ class OutboxProcessor:
         now_unix_s = self.clock.now_unix_s()
         for transaction in slot.transactions:
             self._sent_unix_s.pop(transaction.hash, None)
+            self._stuck_at_block.pop(transaction.hash, None)
+            self._refused.discard(transaction.hash)
+        self._retries.pop(slot.nonce, None)
         shares = _split_evenly(receipt.gas_used, len(slot.intents))
         mined = [
             replace(

@@ -335,6 +335,7 @@ summary-transaction = Der Hub sendet diesen Aufruf an die Blockchain. Wer sie le
 intent-action = Governance-Aktion
 intent-anchor = Verankerung des Audit-Logs
 intent-request_round = Runde angefordert
+intent-fill_block = Block für eine ruhende Blockchain
 intent-expire = Inaktive Aufgabe beendet
 intent-end_phase_early = Phase vorzeitig beendet
 intent-announce_early_end = Vorzeitiges Ende einer Phase angekündigt

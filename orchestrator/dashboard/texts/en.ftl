@@ -335,6 +335,7 @@ summary-transaction = The hub sends this call to the chain. Anyone who can read 
 intent-action = Governance action
 intent-anchor = Audit log anchor
 intent-request_round = Round requested
+intent-fill_block = Block added to an idle chain
 intent-expire = Idle task ended
 intent-end_phase_early = Phase ended early
 intent-announce_early_end = Early end of a phase announced

@@ -79,6 +79,7 @@ def maintenance_rig(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator
     )
     maintenance_rig = MaintenanceRig(Rig(tmp_path), settings)
     monkeypatch.setattr(expiry_checks, "gas_price_wei", lambda _chain: 7)
+    monkeypatch.setattr(expiry_checks, "estimate_round_gas", lambda _chain: expiry_checks.ROUND_GAS)
     monkeypatch.setattr(service, "fetch_superlink_nodes", maintenance_rig.nodes)
     monkeypatch.setattr(service, "register_node", lambda _home, *key: maintenance_rig.keys.append(key))
     monkeypatch.setattr(service, "unregister_node", lambda _home, place: maintenance_rig.keys.pop(place))

@@ -1,16 +1,18 @@
 """Underpriced transactions are replaced at the same nonce; whichever is mined settles the intent."""
 
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
+from collegium.common.chain.errors import RpcRejectedError
 from collegium.common.chain.transactions import FeeEstimate, Fees
 from contracts.api.ledger import IntentStatus
 from contracts.protocol.events import TaskCreated
 from orchestrator.chain.outbox.rules import Intent, replacement_fees
 from orchestrator.chain.outbox.service import OutboxProcessor
-from tests.support.chain_double import LaneDouble
+from tests.support.chain_double import TIP_WEI, LaneDouble
 from tests.support.databases import Databases, open_test_database
 from tests.support.outbox_rig import (
     CONFIRMATIONS,
@@ -178,3 +180,62 @@ def test_replacement_fees(
     paid: Fees, base_fee_wei: int, tip_wei: int, max_wei: int, wanted: Fees | None
 ) -> None:
     assert replacement_fees(paid, FeeEstimate(base_fee_wei, tip_wei), max_wei) == wanted
+
+
+@pytest.mark.parametrize(
+    "is_refused",
+    [
+        lambda fees: fees.max_wei > 150,
+        lambda fees: fees.tip_wei < 60,
+        lambda fees: not 140 < fees.max_wei < 150,
+    ],
+    ids=["too expensive", "too cheap", "both"],
+)
+def test_refused_transaction_is_signed_again_until_it_is_accepted(outbox_rig, monkeypatch, is_refused):
+    processor = refusing_processor(outbox_rig, monkeypatch, is_refused)
+    run_for(outbox_rig, processor, 20 * STUCK_AFTER_S)
+    assert [(each.status, each.nonce) for each in outbox_rig.intents()] == [
+        (IntentStatus.FINAL, 0),
+        (IntentStatus.FINAL, 1),
+    ]
+    assert effects(outbox_rig, TaskCreated) == 2
+
+
+def test_lasting_refusal_neither_fills_the_outbox_nor_drives_fees_up(outbox_rig, monkeypatch):
+    processor = refusing_processor(outbox_rig, monkeypatch, lambda fees: True)
+    run_for(outbox_rig, processor, 60 * STUCK_AFTER_S)
+    tips = [each.fees.tip_wei for each in outbox_rig.transactions(outbox_rig.intents()[0])]
+    assert tips == [TIP_WEI * multiple for multiple in (1, 1, 2, 4, 8, 16)]
+    monkeypatch.undo()
+    outbox_rig.finish(processor)
+    assert effects(outbox_rig, TaskCreated) == 2
+
+
+def test_transaction_that_blocks_leave_out_is_raised_beyond_the_suggestion(outbox_rig, monkeypatch):
+    monkeypatch.setattr(LaneDouble, "estimate_fees", lambda _: FeeEstimate(100, TIP_WEI))
+    processor = outbox_rig.processor()
+    make_stuck_intent(outbox_rig, processor)
+    run_for(outbox_rig, processor, 20 * STUCK_AFTER_S)
+    assert [each.status for each in outbox_rig.intents()] == [IntentStatus.FINAL]
+    assert effects(outbox_rig, TaskCreated) == 1
+
+
+def refusing_processor(outbox_rig, monkeypatch, is_refused):
+    accept = LaneDouble.broadcast
+
+    def broadcast(lane, transaction):
+        if is_refused(transaction.fees):
+            raise RpcRejectedError("refused")
+        accept(lane, transaction)
+
+    monkeypatch.setattr(LaneDouble, "broadcast", broadcast)
+    queue_two(outbox_rig)
+    return outbox_rig.processor()
+
+
+def run_for(outbox_rig, processor, duration_s):
+    for _ in range(duration_s // 10):
+        with suppress(RpcRejectedError):
+            processor.run_once()
+        outbox_rig.chain.mine()
+        outbox_rig.clock.unix_s += 10
