@@ -6,6 +6,7 @@ import time
 import zipfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 
 from pydantic import BaseModel, ValidationError
@@ -19,6 +20,7 @@ from contracts.task.parent import read_parent
 from tier_local.common.errors import InvalidInputError, PluginError
 from tier_local.common.files import mmap_chunks
 from tier_local.hospital.hospital import Hospital
+from tier_local.hospital.registration import hash_patients
 from tier_local.hospital.uploads import hiding_folder
 from tier_local.learning.data.mapping import SiteMapping
 from tier_local.learning.evaluation.calibration import Calibration
@@ -32,6 +34,7 @@ from tier_local.site.final_models import (
     keep_final_model,
 )
 from tier_local.site.policy import approval
+from tier_local.site.policy.consent import RoundInfo, open_ledger
 
 CONSORTIUM = "consortium"
 """Names the delivered model as it is. The hospital's own `shared` is that model, adjusted to its patients."""
@@ -171,11 +174,24 @@ def recalibrate_model(
 
     run = Run.load(find_results(hospital, digest), hospital.settings.model_cache)
     hospital.require_plugin(run.spec)
-    progress(f"recalibrating {adapter or run.default_adapter}")
+    progress(f"recalibrating {(name := adapter or run.default_adapter)}")
     with hiding_folder(file):
-        fitted = run.recalibrate(file, mapping=mapping.to_tables(), adapter=adapter)
-    for export in run.folder.glob("export*.zip"):
-        export.unlink()
+        records = run.read_outcomes(file, None, mapping.to_tables(), partial(hash_patients, hospital))
+    with open_ledger(state := hospital.settings.state_folder) as ledger:
+        kept = ledger.without_withdrawn(records)
+    if withdrawn := len(records) - len(kept):
+        progress(f"left out {withdrawn} withdrawn records")
+    if not kept:
+        raise MachineStateError("all of these records have been withdrawn", "too_few_records")
+    fitted = run.fit_recalibration(kept, name)
+    with lock_results(hospital):
+        # A withdrawal may have erased the model meanwhile. A later one finds it by this use.
+        find_results(hospital, digest)
+        with open_ledger(state) as ledger:
+            ledger.log_use(RoundInfo(run.spec.name, digest, 0, digest, "personalize"), kept, int(time.time()))
+        run.set_recalibration(name, fitted)
+        for export in run.folder.glob("export*.zip"):
+            export.unlink()
     return fitted
 
 
@@ -272,6 +288,11 @@ def _iter_final_model(hospital: Hospital, spec: TaskSpec) -> Iterator[bytes]:
 def has_results(hospital: Hospital, digest: str) -> bool:
     """Return whether the hospital has models of its own for a task."""
     return (_get_results_folder(hospital, digest) / COMPARISON_FILE).exists()
+
+
+def has_any_results(hospital: Hospital) -> bool:
+    """Return whether the hospital has models of its own for any task."""
+    return any(hospital.file.with_name(provisioning.RESULTS_FOLDER).glob(f"*/{COMPARISON_FILE}"))
 
 
 def _get_results_folder(hospital: Hospital, digest: str) -> Path:

@@ -204,9 +204,9 @@ def check_dataset(
         checked = _check_file(hospital, spec, file, columns, mapping, progress)
         checked.require_mostly_kept(mapping.max_left_out)
         if register is None:
-            return _summarize(hospital, checked, _hash_patients(hospital, checked.patients))
+            return _summarize(hospital, checked, hash_patients(hospital, checked.patients))
         with hospital.lock_records():
-            hashes = _hash_patients(hospital, checked.patients)
+            hashes = hash_patients(hospital, checked.patients)
             dataset, records, erased, report = _prepare(hospital, spec, checked, hashes, register, mapping)
             with dataset.registering(records, register) as effects:
                 hospital.write_provenance(dataset.name, records.provenance)
@@ -237,7 +237,7 @@ def preview_dataset(
     try:
         with translate_errors(), hiding_folder(file):
             checked = _check_file(hospital, spec, file, columns, mapping, progress)
-            summary = _summarize(hospital, checked, hashes := _hash_patients(hospital, checked.patients))
+            summary = _summarize(hospital, checked, hashes := hash_patients(hospital, checked.patients))
             preview = UploadPreview(
                 report=_build_report(summary),
                 formats=[each["format"] for each in summary["files"]],
@@ -370,7 +370,8 @@ def _prepare(
     return _Prepared(dataset, records, erased, report)
 
 
-def _hash_patients(hospital: Hospital, identifiers: Sequence[str]) -> Sequence[bytes]:
+def hash_patients(hospital: Hospital, identifiers: Sequence[str]) -> Sequence[bytes]:
+    """Return the hashes by which the site knows the patients with these identifiers."""
     with consent.open_ledger(hospital.settings.state_folder) as ledger:
         for folder in hospital.settings.find_datasets().values():
             ledger.recall(hospital.open_records(folder).read_all(), int(time.time()))

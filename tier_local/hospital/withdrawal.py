@@ -1,9 +1,10 @@
 """Withdrawals of consent: which records they cover, which rounds have used those, and what is erased."""
 
 import time
-from collections.abc import Iterable, Sequence
+from collections import defaultdict
+from collections.abc import Sequence
 from dataclasses import asdict, replace
-from itertools import chain
+from itertools import chain, compress
 
 from pydantic import BaseModel
 
@@ -15,7 +16,6 @@ from contracts.job import JobKind
 from tier_local.hospital import own_models
 from tier_local.hospital.erasure import erase_withdrawn
 from tier_local.hospital.hospital import Hospital
-from tier_local.learning.data.disclosure import MIN_PATIENTS, Tally
 from tier_local.learning.data.patient_ids import parse_patient
 from tier_local.learning.data.records import HELDOUT_FILE, TRAINING_FILE, InvalidRecordError, Record
 from tier_local.site.checkpoints import delete_checkpoints
@@ -41,6 +41,7 @@ class WithdrawalReport(BaseModel):
     `patients` also counts those of whom all records in a data set were selected.
     `patients_not_found` counts the patients of whom the site knows no record. Their future ones are excluded.
     `records_by_dataset` counts every stored copy, and shows a data set that uses other identifiers as 0.
+    `identical_records_kept` counts other patients' records with the same content, which stay.
     `blocked_datasets` name no patients, so the site stops using them until they are registered with a
     patient column.
     `personalized_tasks` are those whose own models the hospital built with the records. These are erased.
@@ -54,6 +55,7 @@ class WithdrawalReport(BaseModel):
     patients: int
     patients_not_found: int
     records_by_dataset: dict[str, int]
+    identical_records_kept: int
     blocked_datasets: list[str]
     is_withdrawn: bool
     records_erased: int = 0
@@ -133,11 +135,7 @@ def _withdraw(
     }
     present = [record for each in datasets.values() for record in each]
     unnamed = [name for name, each in datasets.items() if not all(record.patient for record in each)]
-    # A row that is given without its patient stands for every row with these values.
-    given = {record.identity for record in selected}
-    matches = [each for each in present if replace(each, patient=None).identity in given]
-    matched = {replace(each, patient=None).identity for each in matches}
-    unmatched = [each for each in selected if each.identity not in matched]
+    chosen = _find_chosen(selected, present)
     # Only `check_dataset` writes patients' hashes, and only into the site's own folder.
     if patients and (not hospital.has_own_data_folder() or 0 < len(unnamed) == len(datasets)):
         raise MachineStateError(
@@ -146,7 +144,7 @@ def _withdraw(
             "no_patient_column",
         )
     with consent.open_ledger(hospital.settings.state_folder) as ledger:
-        hashes = ledger.hash_records([*matches, *unmatched])
+        hashes, copies = ledger.hash_records(chosen), ledger.hash_copies(chosen)
         stored = {name: ledger.hash_records(each) for name, each in datasets.items()}
         not_found = hashes.difference(*stored.values())
         ledger.link_patients(present)
@@ -155,19 +153,27 @@ def _withdraw(
             for each in chain.from_iterable(map(ledger.find_patient_hashes, patients))
         }
         # A row's hash changes with a task's columns, so all of somebody's rows stand for the person.
-        emptied = ledger.find_emptied_patients(selected, datasets.values(), hashes)
+        emptied = ledger.find_emptied_patients(selected, datasets.values(), copies)
         people, earlier = emptied.union(by_patient), ledger.withdrawn_hashes()
-        common = _find_common_texts(ledger, datasets.values(), people | earlier) - hashes - earlier
-        # Their other known records stay withdrawn even if a later export uses other identifiers.
         hashes.update(*by_patient.values(), *map(ledger.find_patient_records, emptied))
-        excluded = hashes - common
+        shared = ledger.find_shared(hashes, present, people | copies)
+        # What nobody else has stays withdrawn even if a later export uses other identifiers.
+        excluded = hashes - shared
+        own_copies = [
+            each
+            for each in chosen
+            if ledger.hash_records([each]) <= shared and not ledger.hash_copies([each]) <= earlier
+        ]
+        leaving = excluded | emptied | ledger.hash_copies(own_copies)
         affected = {
-            name: [one for one in each if one.patient in people or ledger.hash_records([one]) <= excluded]
+            name: list(compress(each, ledger.mark_withdrawn(each, leaving | people)))
             for name, each in datasets.items()
         }
-        # Once somebody's copy of a common text is erased, later uses of that text are other patients'.
+        alike = sum(ledger.mark_withdrawn(present, leaving | people | shared))
+        # Once somebody's copy of a shared text is erased, later uses of that text are other patients'.
         hashes = excluded.union(
-            *map(ledger.find_patient_records, people - earlier), *map(ledger.hash_records, affected.values())
+            *map(ledger.find_patient_records, people - earlier),
+            *map(ledger.hash_records, (own_copies, *affected.values())),
         )
         uses, is_own = ledger.find_uses(hashes), hospital.has_own_data_folder()
         # Models from after an erasure have none of its records, so a repeated list leaves them alone.
@@ -180,7 +186,7 @@ def _withdraw(
             and own_models.has_results(hospital, use.round_info.task_digest)
         }
         if not dry_run:
-            ledger.withdraw(excluded | emptied, int(time.time()))
+            ledger.withdraw(leaving, int(time.time()))
             ledger.withdraw_patients(by_patient, int(time.time()))
             ledger.recall(present, int(time.time()))
     return WithdrawalReport(
@@ -190,6 +196,7 @@ def _withdraw(
         patients=len(people),
         patients_not_found=sum(not found for found in by_patient.values()),
         records_by_dataset={name: len(each) for name, each in affected.items()},
+        identical_records_kept=alike - sum(map(len, affected.values())),
         blocked_datasets=unnamed if patients else [],
         is_withdrawn=not dry_run,
         unerased_datasets=[] if is_own else [name for name, each in affected.items() if each],
@@ -210,16 +217,24 @@ def _withdraw(
     )
 
 
-def _find_common_texts(
-    ledger: consent.ConsentLedger, datasets: Iterable[Sequence[Record]], leaving: set[bytes]
-) -> set[bytes]:
-    """Return the hashes of texts such as "No findings", which many remaining patients of a data set have."""
-    common = set[bytes]()
-    for records in datasets:
-        remaining = (each for each in records if each.patient and each.patient not in leaving)
-        tally = Tally((ledger.hash_records([each]).pop(), each.patient) for each in remaining)
-        common.update(each for each, count in tally.count_patients().items() if count >= MIN_PATIENTS)
-    return common
+def _find_chosen(selected: Sequence[Record], present: Sequence[Record]) -> list[Record]:
+    """Return the selected records, and in place of one that names no patient, the stored ones that it means."""
+    given, matches = {each.identity for each in selected if not each.patient}, defaultdict(list)
+    for each in present if given else ():
+        if (identity := replace(each, patient=None).identity) in given:
+            matches[identity].append(each)
+    chosen = []
+    for number, record in enumerate(selected, 1):
+        found = [] if record.patient else matches[record.identity]
+        if (patients := len({each.patient for each in found} - {None})) > 1:
+            if not (found := [each for each in found if not each.patient]):
+                raise bad_input(
+                    f"nothing was withdrawn: {patients} patients have record {number}, which names none of "
+                    "them. Give it with its `patient` as it is stored, or withdraw the patient",
+                    "ambiguous_record",
+                )
+        chosen += found or [record]
+    return chosen
 
 
 def _read_lines(hospital: Hospital, dataset: str | None, name: str, numbers: Sequence[int]) -> list[Record]:

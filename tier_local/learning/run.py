@@ -43,7 +43,7 @@ from tier_local.common.files import DEFAULT_CACHE, make_output_folder, read_spec
 from tier_local.common.report import ADAPTER_FILE, SPEC_FILE
 from tier_local.learning.chat import Chat
 from tier_local.learning.data.mapping import SiteMapping, TomlSource
-from tier_local.learning.data.records import sample_evenly
+from tier_local.learning.data.records import Record, sample_evenly
 from tier_local.learning.data.tables import DataSource, open_tables
 from tier_local.learning.evaluation import card
 from tier_local.learning.evaluation.calibration import Calibration, fit_calibration
@@ -65,7 +65,7 @@ from tier_local.learning.plugins.store import find_kind_plugin
 from tier_local.learning.prediction_inputs import read_inputs
 from tier_local.learning.round_summary import RoundSummary, collect_losses
 from tier_local.learning.run_file import RUN_FILE, Owner, RunFile, list_run_warnings, read_json
-from tier_local.learning.tasks.check import load_records, refuse_test_part
+from tier_local.learning.tasks.check import PatientHasher, load_records, refuse_test_part
 from tier_local.learning.training.saved_adapter import SavedAdapter, load_adapter_tensors
 from tier_local.learning.training.task_model import TaskModel
 
@@ -287,17 +287,34 @@ class Run:
         Returns:
             The `scale` and the `offsets` of the logits; None if the records show no need for a correction.
         """
-        if len(labels := self.spec.data.labels or ()) != 2:
+        name = adapter or self.default_adapter
+        fitted = self.fit_recalibration(self.read_outcomes(data, columns, mapping), name)
+        self.set_recalibration(name, fitted)
+        return fitted
+
+    def read_outcomes(
+        self,
+        data: DataSource,
+        columns: Mapping[str, str] | None,
+        mapping: TomlSource | None,
+        hash_patients: PatientHasher | None = None,
+    ) -> list[Record]:
+        """Read the records for `fit_recalibration`. A site passes `hash_patients`, to find withdrawn ones."""
+        if len(self.spec.data.labels or ()) != 2:
             raise InvalidInputError("only a model with two labels can be recalibrated")
         if not os.access(self.folder, os.W_OK):
             raise InvalidInputError(f"{self.folder} is read-only; recalibrate a copy of it")
-        name, kind, files = adapter or self.default_adapter, self._kind, open_tables(data)
-        refuse_test_part(files)
-        tensors, rules = self.load_adapter(name), SiteMapping.load(mapping)
+        refuse_test_part(files := open_tables(data))
+        rules = SiteMapping.load(mapping)
         named = self._contents.columns | rules.name_columns(columns)
-        own = kind.encode(
-            load_records(kind, files, named, lambda why: print_status(f"warning: {why}"), rules)
+        return load_records(
+            self._kind, files, named, lambda why: print_status(f"warning: {why}"), rules, hash_patients
         )
+
+    def fit_recalibration(self, records: Sequence[Record], adapter: str) -> Calibration | None:
+        """Return what `recalibrate` would store for these records."""
+        kind, labels, tensors = self._kind, self.spec.data.labels or (), self.load_adapter(adapter)
+        own = kind.encode(records)
         if (counts := np.bincount([each.stratum for each in own.examples], minlength=2)).min() < MIN_EVENTS:
             raise InvalidInputError(
                 f"only {counts.min()} record(s) have the label {labels[counts.argmin()]!r}; recalibration "
@@ -311,7 +328,6 @@ class Run:
                 "warning: the outcomes hardly rise with the model's risks, so recalibration flattens them; "
                 "check that the labels are not swapped, and see `collegium evaluate`"
             )
-        self.set_recalibration(name, fitted)
         return fitted
 
     def set_recalibration(self, adapter: str, calibration: Calibration | None) -> None:

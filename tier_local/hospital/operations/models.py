@@ -217,7 +217,7 @@ def recalibrate_model(
 ) -> Deferred[RecalibrationResult]:
     """Fit a model's risks to a file of patients who neither train nor test it. Nothing is sent.
 
-    The task's exports are deleted, so export again.
+    Withdrawn patients are left out. The task's exports are deleted, so export again.
     """
     own_models.find_results(hospital, digest)
     own = SiteMapping.parse(mapping)

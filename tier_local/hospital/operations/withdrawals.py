@@ -8,14 +8,16 @@ from typing import Annotated, Any
 
 from pydantic import Field, PlainValidator, StrictBool
 
+from collegium.common.cli.output import print_status
 from collegium.common.machine.api.tokens import Scope
+from collegium.common.machine.operations.commands import Yes, confirm
 from collegium.common.machine.operations.declaration import (
     InBody,
     Operation,
 )
 from collegium.common.system.text_file import read_text
 from contracts.api.base import StrictInteger
-from tier_local.hospital import withdrawal
+from tier_local.hospital import own_models, withdrawal
 from tier_local.hospital.hospital import Hospital
 from tier_local.hospital.withdrawal import WithdrawalReport
 from tier_local.learning.data.records import InvalidRecordError, Record, parse_record, read_records_by_line
@@ -57,6 +59,11 @@ def _describe_withdrawal(withdrawal: WithdrawalReport) -> Iterator[str]:
         yield f"The withdrawal covers all records of {withdrawal.patients} patients, including future ones."
     if len(counts := withdrawal.records_by_dataset) > 1:
         yield "By data set: " + ", ".join(f"{name} {count}" for name, count in counts.items())
+    if kept := withdrawal.identical_records_kept:
+        yield (
+            f"{kept} records of other patients have the same content, and stay. If one person has several "
+            "identifiers, withdraw each."
+        )
     for name in withdrawal.blocked_datasets:
         yield f"Warning: {name} names no patients. After a withdrawal, no task can use it until it does."
     if withdrawal.patients_not_found:
@@ -83,6 +90,26 @@ def _describe_withdrawal(withdrawal: WithdrawalReport) -> Iterator[str]:
         yield "None was trained on, so there is nothing to tell your network."
 
 
+def _confirm_erasure(
+    hospital: Hospital,
+    patients: Sequence[str],
+    records: Sequence[Record],
+    lines: Sequence[int],
+    heldout_lines: Sequence[int],
+    dataset: str | None,
+    dry_run: bool,
+    yes: Yes = False,
+) -> dict[str, object]:
+    if not (dry_run or yes) and own_models.has_any_results(hospital):
+        planned = withdrawal.withdraw(
+            hospital, records, lines, heldout_lines, patients, dry_run=True, dataset=dataset
+        )
+        if tasks := planned.personalized_tasks:
+            print_status("\n".join(_describe_withdrawal(planned)))
+            confirm(f"withdraw them, and erase your own models of {len(tasks)} task(s)")
+    return {}
+
+
 @Operation(
     route="POST /v1/withdrawals",
     command="withdraw",
@@ -91,6 +118,7 @@ def _describe_withdrawal(withdrawal: WithdrawalReport) -> Iterator[str]:
     audit_result=lambda withdrawal: withdrawal.model_dump(
         include={"records", "patients", "is_withdrawn", "records_erased"}
     ),
+    ask=_confirm_erasure,
     output=lambda result: "\n".join(_describe_withdrawal(result)),
 )
 def withdraw_records(
@@ -119,7 +147,7 @@ def withdraw_records(
 ) -> WithdrawalReport:
     """Erase records, leave them out of later uploads, and list the rounds that used them.
 
-    Your own models that were built with them are erased too. This cannot be undone.
+    Your own models that were built with them are erased too, for which the command asks first. This cannot be undone.
     """
     return withdrawal.withdraw(
         hospital, records, lines, heldout_lines, patients, dry_run=dry_run, dataset=dataset

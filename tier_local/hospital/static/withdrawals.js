@@ -12,6 +12,7 @@ function describe(report, tasks) {
       ...Object.entries(report.records_by_dataset).map(([name, count]) => [`Records in ${name}`, formatCount(count)]),
     ])),
     report.patients_not_found > 0 && note("warn", `The site knows no record of ${formatCount(report.patients_not_found)} of these patients. Check the identifiers; later uploads leave them out either way.`),
+    report.identical_records_kept > 0 && el("p", `${formatCount(report.identical_records_kept)} records of other patients have the same content, and stay. If one person has several identifiers, withdraw each.`),
     report.blocked_datasets.map((name) => note("warn", `${name} names no patients, so their records there cannot be found. After a withdrawal, no task can use it until you replace it with a file that has a patient column.`)),
     report.personalized_tasks.map((digest) => note("warn", "Your hospital's own models for ", linkTask(tasks, digest), ` were built with these records, and ${fate}. The consortium's model stays.`)),
     rounds.length > 0 ? el("div.field", table("Rounds that used the records", ["Task", "Round", "Use", "Records", "Time"], rounds)) : el("p", "No round has used their records."),

@@ -347,12 +347,17 @@ def _detect_layouts(
     return layouts
 
 
+PatientHasher = Callable[[Sequence[str]], Sequence[bytes]]
+"""Returns the hashes by which a site knows the patients with these identifiers."""
+
+
 def load_records(
     kind: AnyKind,
     data: DataSource,
     columns: Mapping[str, str] | None = None,
     on_rejected: Callable[[str], None] | None = None,
     mapping: SiteMapping = NO_MAPPING,
+    hash_patients: PatientHasher | None = None,
 ) -> list[Record]:
     """Load the records that `check_data` accepts, or those of a file that `write_split` wrote.
 
@@ -375,7 +380,10 @@ def load_records(
         on_rejected(message)
     for warning in checked.warnings:
         print_status(f"warning: {warning}")
-    return checked.records
+    if hash_patients is None or not checked.patients:
+        return checked.records
+    hashes = hash_patients(checked.patients)
+    return [replace(each, patient=own) for each, own in zip(checked.records, hashes, strict=True)]
 
 
 def refuse_test_part(files: Sequence[RowFile]) -> None:

@@ -19,7 +19,7 @@ import json
 import os
 import sqlite3
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence, Set
 from contextlib import closing, contextmanager
 from dataclasses import astuple, dataclass, replace
 from functools import cached_property
@@ -49,6 +49,7 @@ _MARKED_COLUMNS = {
     "withdrawn": "hash",
     "withdrawn_patients": "hash",
     "participants": "entry",
+    "same_patients": "entry",
 }
 """The tables that only grow, and whose loss would bring withdrawn records or spent budget back."""
 _TABLES = """
@@ -68,6 +69,8 @@ CREATE TABLE IF NOT EXISTS private_uses (task TEXT, unit BLOB, use TEXT, PRIMARY
 CREATE TABLE IF NOT EXISTS private_offsets (task TEXT PRIMARY KEY, offsets TEXT NOT NULL);
 -- An entry is a `TaskParticipation` as a line of JSON, and then the hashes of the patients that it adds.
 CREATE TABLE IF NOT EXISTS participants (entry BLOB NOT NULL);
+-- An entry joins the participants' hashes that are spellings of one patient's identifier.
+CREATE TABLE IF NOT EXISTS same_patients (entry BLOB PRIMARY KEY);
 """
 
 
@@ -127,6 +130,10 @@ class ConsentLedger:
         """Return the HMACs that identify patient records in the consent database."""
         return set(map(self._hash, records))
 
+    def hash_copies(self, records: Iterable[Record]) -> set[bytes]:
+        """Return hashes that stand for these patients' own copies of records that others have too."""
+        return {self._hash_copy(each.patient, self._hash(each)) for each in records}
+
     def without_withdrawn(self, records: Sequence[Record]) -> Sequence[Record]:
         """Return the records whose patients have not withdrawn consent, in their original order.
 
@@ -141,9 +148,9 @@ class ConsentLedger:
             each for each, is_out in zip(records, self.mark_withdrawn(records), strict=True) if not is_out
         ]
 
-    def mark_withdrawn(self, records: Iterable[Record]) -> list[bool]:
-        """Return whether each record or its patient has been withdrawn."""
-        withdrawn = self.withdrawn_hashes()
+    def mark_withdrawn(self, records: Iterable[Record], planned: Set[bytes] | None = None) -> list[bool]:
+        """Return whether each record or its patient has been withdrawn, or else is among `planned`."""
+        withdrawn = self.withdrawn_hashes() if planned is None else planned
         return [bool(withdrawn) and not withdrawn.isdisjoint(self._list_hashes(each)) for each in records]
 
     def log_use(self, round_info: RoundInfo, records: Sequence[Record], now_unix_s: int) -> None:
@@ -157,8 +164,8 @@ class ConsentLedger:
         Raises:
             PolicyRefusalError: One of the records has been withdrawn in the meantime.
         """
-        hashes = self.hash_records(records)
-        if self.withdrawn_hashes() & {*hashes, *(record.patient for record in records)}:
+        hashes, withdrawn = self.hash_records(records), self.withdrawn_hashes()
+        if withdrawn and withdrawn & {*hashes, *self.hash_copies(records), *(r.patient for r in records)}:
             raise PolicyRefusalError(Rule.CONSENT, "records were withdrawn while the job was using them")
         self.link_patients(records)
         joined = b"".join(sorted(hashes))
@@ -183,6 +190,7 @@ class ConsentLedger:
 
         Releases up to 0.3.0 hashed spellings such as `'007` apart. Such a hash stays in use, with its
         withdrawal and its budget. Of several, a withdrawn one comes first, and then the one in most tasks.
+        From then on, they share one budget.
         """
         known, patient = self._known_patients, normalize_patient_id(identifier)
         is_empty = not (known.hashes or known.tasks or self._stored_patients)
@@ -199,6 +207,8 @@ class ConsentLedger:
         ]
         if len(found) > 1:
             found.sort(key=lambda each: (each not in known.withdrawn, -known.tasks[self.keyed_hash(each)]))
+            self._added["same_patients"].add(entry := b"".join(sorted(map(self.keyed_hash, found))))
+            self._database.execute("INSERT OR IGNORE INTO same_patients VALUES (?)", [entry])
         return found or hashes[:1]
 
     def recall(self, stored: Iterable[Record], now_unix_s: int) -> None:
@@ -210,14 +220,15 @@ class ConsentLedger:
         withdrawn, composed = self.withdrawn_hashes(), set[bytes]()
         for record in stored:
             self._stored_patients.update([record.patient] if record.patient else [])
-            if withdrawn and (other := record.normalize("NFC")) != record and self._hash(record) in withdrawn:
-                composed.add(self._hash(other))
+            if withdrawn and (other := record.normalize("NFC")) != record:
+                for hash_all in (self.hash_records, self.hash_copies):
+                    composed |= hash_all([other]) if hash_all([record]) <= withdrawn else set()
         self.withdraw(composed, now_unix_s)
 
     @cached_property
     def _known_patients(self) -> _KnownPatients:
         linked = {each for (each,) in self._database.execute("SELECT DISTINCT patient FROM patient_records")}
-        withdrawn, tasks = self.withdrawn_hashes(), Counter(chain(*self.read_participants().values()))
+        withdrawn, tasks = self.withdrawn_hashes(), Counter(chain(*_read_entries(self._database).values()))
         has_unlinked = bool(tasks) and bool(tasks.keys() - set(map(self.keyed_hash, linked)))
         return _KnownPatients(linked | withdrawn, withdrawn, tasks, has_unlinked)
 
@@ -233,16 +244,32 @@ class ConsentLedger:
         return {each for (each,) in rows}
 
     def find_emptied_patients(
-        self, selected: Iterable[Record], datasets: Iterable[Sequence[Record]], hashes: set[bytes]
+        self, selected: Iterable[Record], datasets: Iterable[Sequence[Record]], copies: set[bytes]
     ) -> set[bytes]:
-        """Return the patients of `selected` whose last record in some data set goes with `hashes`."""
-        named, gone = {each.patient for each in selected if each.patient}, hashes | self.withdrawn_hashes()
+        """Return the patients of `selected` whose last record in some data set goes with `copies`."""
+        named, gone = {each.patient for each in selected if each.patient}, copies | self.withdrawn_hashes()
         emptied = set[bytes]()
         for records in datasets:
             own = [each for each in records if each.patient in named]
-            remaining = {each.patient for each in own if self._hash(each) not in gone}
+            remaining = {each.patient for each in own if gone.isdisjoint(self._list_hashes(each))}
             emptied |= named.intersection(each.patient for each in own) - remaining
         return emptied
+
+    def find_shared(self, hashes: set[bytes], stored: Iterable[Record], leaving: set[bytes]) -> set[bytes]:
+        """Return those of `hashes` that also match another patient's record, stored now or known earlier.
+
+        `leaving` has the hashes of the patients and the copies that are about to be withdrawn.
+        """
+        gone = leaving | self.withdrawn_hashes()
+        shared = {
+            each
+            for patient, each in self._database.execute("SELECT patient, hash FROM patient_records")
+            if each in hashes and gone.isdisjoint((patient, self._hash_copy(patient, each)))
+        }
+        for record in stored:
+            if record.patient and gone.isdisjoint(own := list(self._list_hashes(record))):
+                shared |= hashes.intersection(own)
+        return shared
 
     def withdraw_patients(self, patients: Iterable[bytes], now_unix_s: int) -> None:
         """Exclude all present and future records of these patients, given by their keyed hashes."""
@@ -343,7 +370,7 @@ class ConsentLedger:
 
     def add_participants(self, participation: TaskParticipation, hashes: set[bytes]) -> None:
         """Store that these patients take part in a private task, or that it has found nobody to take part."""
-        known = self.read_participants().get(participation)
+        known = _read_entries(self._database).get(participation)
         if known is None or (hashes := hashes - known):
             entry = b"".join([_encode_header(participation), *sorted(hashes)])
             self._added["participants"].add(entry)
@@ -419,6 +446,10 @@ class ConsentLedger:
         for each in (record, record.normalize("NFD")):
             # A row may have been withdrawn before its table had a patient column.
             yield from (self._hash(each), self._hash_without_patient(each))
+            yield self._hash_copy(each.patient, self._hash(each))
+
+    def _hash_copy(self, patient: bytes | None, record_hash: bytes) -> bytes:
+        return self.keyed_hash(b"copy\0" + record_hash + (patient or b""))
 
     def _hash_without_patient(self, record: Record) -> bytes:
         # Only a table's row has its patient in its identity.
@@ -507,6 +538,17 @@ def _encode_header(participation: TaskParticipation) -> bytes:
 
 
 def _read_participants(database: sqlite3.Connection) -> dict[TaskParticipation, set[bytes]]:
+    """Return the participants, each under all spellings of their identifier."""
+    found = _read_entries(database)
+    if database.execute("PRAGMA table_info(same_patients)").fetchall():
+        for (entry,) in database.execute("SELECT entry FROM same_patients"):
+            for patients in found.values():
+                if not patients.isdisjoint(_split_hashes(entry)):
+                    patients.update(_split_hashes(entry))
+    return found
+
+
+def _read_entries(database: sqlite3.Connection) -> dict[TaskParticipation, set[bytes]]:
     found = defaultdict[TaskParticipation, set[bytes]](set)
     if database.execute("PRAGMA table_info(participants)").fetchall():
         for (entry,) in database.execute("SELECT entry FROM participants"):

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from collegium.common.cli.output import CommandError
 from contracts.task.data import ChatData
 from deploy.demo import random_llama
 from tests.integration.collegium.common.machine.test_backup import run
@@ -124,21 +125,34 @@ def test_withdrawal_covers_a_patients_past_and_future_records(home: Path, task: 
     ]
 
 
-def test_withdrawal_leaves_other_patients_their_copies_of_a_common_text(home, task, tmp_path):
-    copies = [f"MRN{number},no findings" for number in range(11)] + ["MRN0,a birth", "MRN1,a birth"]
+def list_copies(home):
+    with open_ledger(home / "state") as ledger:
+        records = read(home, *RECORD_FILES)
+        ledger.log_use(RoundInfo("notes", DIGEST, 1, DIGEST, "train"), records, 1)
+        assert ledger.without_withdrawn(records) == records
+    return [record for record in records if record.messages[0].content == "no findings"]
+
+
+def test_withdrawal_leaves_other_patients_their_identical_records(home, task, tmp_path):
+    copies = [f"MRN{number},no findings" for number in range(3)]
     (file := export(tmp_path / "note.csv", 1)).write_text("\n".join([file.read_text(), *copies]))
     register(home, task, file)
     hospital = Hospital.load(home / "hospital.toml")
-    assert withdraw(hospital, [], [], [], ["MRN0"], dry_run=True).records_by_dataset == {"default": 6}
-    assert withdraw(hospital, [], [], [], ["MRN0"], dry_run=False).records_erased == 6
+    planned = withdraw(hospital, [], [], [], ["MRN0"], dry_run=True)
+    assert (planned.records_by_dataset, planned.identical_records_kept) == ({"default": 4}, 2)
+    assert withdraw(hospital, [], [], [], ["MRN0"], dry_run=False).records_erased == 4
+
+    chosen, other = list_copies(home)
+    with pytest.raises(CommandError) as caught:
+        withdraw(hospital, [Record(chosen.messages, 0)], [], [], dry_run=False)
+    assert caught.value.code == "ambiguous_record"
+    assert withdraw(hospital, [chosen], [], [], dry_run=False).records_erased == 1
+    with open_ledger(home / "state") as ledger, pytest.raises(PolicyRefusalError):
+        ledger.log_use(RoundInfo("notes", DIGEST, 1, DIGEST, "train"), [chosen], 1)
 
     register(home, task, file)
-    with open_ledger(home / "state") as ledger:
-        records = ledger.without_withdrawn(read(home, *RECORD_FILES))
-        ledger.log_use(RoundInfo("notes", DIGEST, 1, DIGEST, "train"), records, 1)
-    texts = [record.messages[0].content for record in records]
-    assert (texts.count("no findings"), texts.count("a birth")) == (10, 0)
-    repeated = withdraw(hospital, [], [], [], ["MRN0"], dry_run=False)
+    assert (list_copies(home), len(read(home, *RECORD_FILES))) == ([other], 238)
+    repeated = withdraw(hospital, [chosen], [], [], ["MRN0"], dry_run=False)
     assert (repeated.records_erased, repeated.rounds) == (0, [])
 
 

@@ -182,6 +182,27 @@ def test_withdrawn_patients_are_traced_and_left_out(site: Site, task: DraftedTas
     assert before != after == personalize(site, task)
 
 
+def test_a_recalibration_follows_withdrawals_and_the_command_asks_before_erasing(site, task):
+    digest, rows = task.spec.digest, make_table(200, seed=1)
+    rows = [
+        row | {"patient_id": f"new{at}", "label": "yes" if at % 8 else "no"} for at, row in enumerate(rows)
+    ]
+
+    def recalibrate(rows):
+        return site.run("model", digest, "--recalibrate", write_rows(site.home / "upload", rows))
+
+    personalize(site, task)
+    (opt_outs := site.home / "opt-outs").write_text("\n".join(f"new{at}" for at in range(0, 80, 8)))
+    site.run("withdraw", "--patients", opt_outs)
+    remaining = [row for at, row in enumerate(rows) if at % 8 or at >= 80]
+    assert recalibrate(rows) == recalibrate(remaining) != {"calibration": None}
+    opt_outs.write_text("new1")
+    site.run("withdraw", "--patients", opt_outs, exit_code=3)
+    assert own_models.has_results(site.hospital, digest)
+    assert site.run("withdraw", "--patients", opt_outs, "--yes")["personalized_tasks"] == [digest]
+    assert not own_models.has_results(site.hospital, digest)
+
+
 @pytest.mark.parametrize("rule", [Rule.CONSENT, Rule.PAUSED, Rule.DATASETS])
 def test_a_refusal_during_the_work_keeps_the_earlier_result(
     site: Site, task: DraftedTask, rule: Rule

@@ -89,6 +89,20 @@ def test_of_two_earlier_hashes_both_are_found_and_a_withdrawn_one_decides(tmp_pa
         assert ledger.hash_patient("7") == guarded
 
 
+def test_two_earlier_hashes_of_a_patient_share_one_budget(tmp_path):
+    tasks = [TaskParticipation(name, False) for name in "abc"]
+    with open_ledger(tmp_path) as ledger:
+        plain, guarded = (ledger.keyed_hash(ledger.keyed_hash(b"patient\0" + x)) for x in (b"7", b"'007"))
+        ledger.add_participants(tasks[0], {plain})
+        ledger.add_participants(tasks[1], {guarded, stranger := bytes(16)})
+        chosen = ledger.hash_patient("7")
+    with open_ledger(tmp_path) as ledger:
+        assert ledger.hash_patient("7") == chosen
+        ledger.add_participants(tasks[2], {guarded})
+        both = {plain, guarded}
+        assert ledger.read_participants() == dict(zip(tasks, [both, both | {stranger}, both], strict=True))
+
+
 def test_a_record_withdrawn_with_decomposed_accents_stays_withdrawn(tmp_path):
     whole, mixed = note(unicodedata.normalize("NFD", "fièvre")), note("œde\u0300me léger")
     exported = [note("fièvre"), note("œdème léger"), note("fiévre")]
