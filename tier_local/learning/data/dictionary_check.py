@@ -224,7 +224,8 @@ class DictionaryCheck:
         if isinstance(reader, ImageReader):
             yield from _judge_images(reader, tally)
         elif reader.column.type != "string":
-            yield from _judge_unit(reader, self._units.get((reader.name, False)))
+            written, concept = (self._units.get((reader.name, is_id)) for is_id in (False, True))
+            yield from _judge_unit(reader, written or concept)
             yield from _judge_invalid_numbers(reader.column, tally)
             yield from _judge_distribution(reader, tally.valid)
         elif tally.unlisted and reader.name == self._event:
@@ -268,10 +269,9 @@ def _judge_unit(reader: CellReader, stated: str | None) -> Iterator[_Problem]:
     own = reader.own
     expected = own.unit or (None if own.model_fields_set & {"factor", "offset"} else reader.column.unit)
     if stated and expected and not own.confirmed and normalize_unit(stated) != normalize_unit(expected):
-        yield _Problem(
-            f"the file states another unit than {quote(expected)}; give a factor in the mapping{_CONFIRM}",
-            True,
-        )
+        found = "a code for its unit that may not mean" if stated.isdecimal() else "another unit than"
+        text = f"the file states {found} {quote(expected)}; give a factor in the mapping{_CONFIRM}"
+        yield _Problem(text, True)
 
 
 def _judge_invalid_numbers(column: Column, tally: _Tally) -> Iterator[_Problem]:

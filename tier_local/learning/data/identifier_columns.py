@@ -47,7 +47,8 @@ CODE_NAME = re.compile(
 _LETTER_CODE = re.compile(r"[A-GI-KM-Z][0-9]{2,4}(\.[0-9]{1,3})?|[0-9]{4}[FTU]")
 """ICD-10, HCPCS and CPT. H and L may flag a laboratory value."""
 _ICD9_CODE = re.compile(r"V[0-9]{2}\.?[0-9]{0,2}|E[089][0-9]{2}\.?[0-9]?")
-_DATE_NAME = re.compile(r"(date|datum|time|timestamp|(^|_)(dt|dttm|dtm|dat|at|on))(_|[0-9]*$)")
+_DATE_NAME = re.compile(r"(date(time)?|datum|timestamp|(^|_)(dt|dttm|dtm|dat|at|on))(_|[0-9]*$)")
+_DURATION_NAME = re.compile(r"(time|duration|offset|(^|_)(ms|secs?|seconds|mins?|minutes))(_|[0-9]*$)")
 _SERIAL_DAYS, _RECENT_DAYS = (10_000, 80_000), (32_874, 51_136)
 """Dates as days since 1900 (Excel), 1960 (SAS, Stata) or 1970 (R); and Excel's years 1990 to 2039."""
 _MAX_AGE, _MIN_RANDOM_ID = 120, 10_000
@@ -90,7 +91,7 @@ def find_identifying_columns(cells: Mapping[str, Sequence[Any]], constant: set[s
             found[name] = f"most values belong to fewer than {MIN_PATIENTS} patients"
         elif is_text and any(_is_one_to_one(texts, columns[other]) for other in formats):
             found[name] = "one-to-one with an identifier"
-        elif _is_numbering(counts, is_constant=name in constant):
+        elif _is_numbering(name, counts, is_constant=name in constant):
             found[name] = "nearly every patient has another whole number"
         elif is_rare and are_codes(name, counts):
             found[name] = f"codes, of which most belong to fewer than {MIN_PATIENTS} patients; group them"
@@ -227,10 +228,12 @@ def _is_one_to_one(texts: Sequence[str], others: Sequence[str]) -> bool:
     return MIN_PATIENTS <= len(set(texts)) == len(set(keys)) == len(set(zip(texts, keys, strict=True)))
 
 
-def _is_numbering(counts: Counter[str], *, is_constant: bool) -> bool:
+def _is_numbering(column: str, counts: Counter[str], *, is_constant: bool) -> bool:
     """Return whether whole numbers differ between patients as measurements do not."""
     numbers = [int(text) for text in counts if re.fullmatch("[0-9]{1,18}", text)]
     if len(numbers) < max(MIN_PATIENTS, _NEARLY_ALL * counts.total()) or max(numbers) <= _MAX_AGE:
         return False
     is_serial = max(numbers) - min(numbers) < 2 * len(numbers)
+    if _DURATION_NAME.search(words := split_words(column)) and not CODE_NAME.search(words):
+        return is_serial
     return is_serial or median(numbers) >= _MIN_RANDOM_ID or (is_constant and len(numbers) == counts.total())

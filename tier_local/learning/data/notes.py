@@ -2,19 +2,26 @@
 
 import re
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from hashlib import sha256
-from typing import Any
+from itertools import product
+from typing import Any, NamedTuple
 
 from contracts.sanitize import sanitize_line
 from tier_local.common.errors import InvalidInputError
+from tier_local.learning.data.cells import has_value
 from tier_local.learning.data.layout import Header, Layout, get_nested
 from tier_local.learning.data.row_files import RowFile
 from tier_local.learning.data.rows import simplify_name
 
-_TEXT = "(note|text|doc|document|report|narrative)"
-_PART_NAME = re.compile(rf"{_TEXT}?(line|part|segment|chunk|seq|sequence)(no|nr|nbr|num|number|id|index)?")
-_NOTE_KEY = re.compile(rf"({_TEXT}|order|result)\w*(id|key|no|nr|num|number)")
+_TEXT = "(note|text|doc|document|report|narrative|letter|befund|brief)"
+_NUMBER = "(no|nr|nbr|num|number|nummer|id|index|seq)"
+_PIECE = "(line|part|segment|chunk|fragment|zeile|teil)"
+_PART_NAME = re.compile(rf"{_TEXT}*({_PIECE}|seq|sequence|page|row(?={_NUMBER})){_NUMBER}?")
+_PIECE_NAME = re.compile(rf"{_TEXT}*{_PIECE}{_NUMBER}?")
+"""These number a text's parts even without its id. A `seq` or a `row_id` may count whole notes."""
+_NOTE_KEY = re.compile(rf"{_TEXT}\w*(id|key|no|nr|num|number|nummer)")
+_ORDER_KEY = re.compile(r"(order|result|accession)\w*(id|key|no|nr|num|number)")
 _MARKUP = {
     "RTF": re.compile(r"\{\\rtf\d"),
     "HTML or XML": re.compile(
@@ -22,32 +29,79 @@ _MARKUP = {
     ),
 }
 _FREQUENT = 0.05
+_MAX_CATEGORY_WORDS = 4
+
+
+class _Prose(NamedTuple):
+    """A row's patient, the hashes of its texts, and whether one is longer than a category or a time."""
+
+    patient: str
+    hashes: list[bytes]
+    is_long: bool
 
 
 def refuse_divided_notes(file: RowFile, layout: Layout) -> None:
-    """Raise `InvalidInputError` if a note's text continues in further rows, with its id and a line number."""
-    # A note's rows may each have another of its labels.
-    texts = [name for name in _list_read_columns(layout) if name not in layout.columns.get("labels", ())]
-    header = Header(file)
-    keys = [name for name in header.names if _NOTE_KEY.fullmatch(simplify_name(name))]
-    parts = [name for name in header.names if _PART_NAME.fullmatch(simplify_name(name))]
+    """Raise `InvalidInputError` if a note's text continues in further rows, which have a line number."""
+    names, texts = Header(file).names, _list_texts(layout)
+    parts = [name for name in _match_names(_PART_NAME, names) if name not in texts]
     # A key may be that of the part.
-    keys, parts = [name for name in keys if name not in parts], [name for name in parts if name not in texts]
-    first: dict[tuple[str, ...], tuple[str, bytes]] = {}
-    for row in file.rows() if keys and parts else ():
-        if not isinstance(fields := row.fields, Mapping):
-            continue
-        prose = [cell for name in texts if isinstance(cell := get_nested(fields, name), str) and " " in cell]
-        patient = [str(get_nested(fields, name)) for name in layout.columns.get("patient", ())]
-        for key, part in ((key, part) for key in keys for part in parts if prose and fields.get(key)):
-            own = str(fields.get(part)), sha256(ascii(prose).encode()).digest()
-            other = first.setdefault((key, part, str(fields[key]), *patient), own)
-            if own[0] != other[0] and own[1] != other[1]:
-                raise InvalidInputError(
-                    f"{file.path} spreads a note over several rows (first: {file.unit} {row.number}), which "
-                    f"would be learnt as fragments. Join the rows of each {key!r} in the order of {part!r}; "
-                    f"if each row stands alone, remove {part!r}"
-                )
+    keys = [
+        name for each in (_NOTE_KEY, _ORDER_KEY) for name in _match_names(each, names) if name not in parts
+    ]
+    pairs = [(key, part) for key in keys for part in parts if simplify_name(part) != "rowid"]
+    if not keys:
+        pairs = list(product(layout.columns.get("patient", ()), _match_names(_PIECE_NAME, parts)))
+    first: dict[tuple[str, ...], tuple[str, _Prose]] = {}
+    for number, fields, prose in _read_prose(file, layout) if pairs else ():
+        for key, part in pairs:
+            if own := get_nested(fields, key):
+                line = str(fields.get(part))
+                other_line, other = first.setdefault((key, part, str(own), prose.patient), (line, prose))
+                is_note = keys or prose.is_long or other.is_long
+                if is_note and line != other_line and prose.hashes != other.hashes:
+                    raise InvalidInputError(
+                        f"{file.path} spreads a note over several rows (first: {file.unit} {number}), which "
+                        f"would be learnt as fragments. Join the rows of each note in the order of {part!r}; "
+                        f"if each row stands alone, remove {part!r}"
+                    )
+
+
+def _review_fragments(file: RowFile, layout: Layout) -> Iterator[str]:
+    """Yield a warning if rows without a line number seem to continue a note."""
+    texts, signs = _list_texts(layout), Counter[str]()
+    keys = [name for name in _match_names(_NOTE_KEY, Header(file).names) if name not in texts]
+    first: dict[tuple[str, ...], _Prose] = {}
+    for _, fields, prose in _read_prose(file, layout):
+        for key in filter(fields.get, keys):
+            other = first.setdefault((key, str(fields[key]), prose.patient), prose)
+            # Several questions about one note share its text.
+            if (prose.is_long or other.is_long) and set(prose.hashes).isdisjoint(other.hashes):
+                signs[f"have another text for an earlier row's {key}"] += 1
+        if "patient" in layout.columns and sum(map(has_value, fields.values())) == 1:
+            signs["have a text and nothing else"] += 1
+    for sign, count in signs.items():
+        yield f"{count} rows {sign}; if notes are spread over rows, join them, or fragments are learnt"
+
+
+def _read_prose(file: RowFile, layout: Layout) -> Iterator[tuple[int, Mapping[str, Any], _Prose]]:
+    """Yield the number, the cells and the prose of each row that has a text of several words."""
+    texts = _list_texts(layout)
+    for row in file.rows():
+        if isinstance(fields := row.fields, Mapping):
+            cells = [cell for name in texts if isinstance(cell := get_nested(fields, name), str)]
+            if hashes := [sha256(ascii(cell).encode()).digest() for cell in cells if " " in cell]:
+                patient = str([get_nested(fields, name) for name in layout.columns.get("patient", ())])
+                is_long = any(cell.count(" ") >= _MAX_CATEGORY_WORDS for cell in cells)
+                yield row.number, fields, _Prose(patient, hashes, is_long)
+
+
+def _list_texts(layout: Layout) -> list[str]:
+    # A note's rows may each have another of its labels.
+    return [name for name in _list_read_columns(layout) if name not in layout.columns.get("labels", ())]
+
+
+def _match_names(pattern: re.Pattern[str], names: Iterable[str]) -> list[str]:
+    return [name for name in names if pattern.fullmatch(simplify_name(name))]
 
 
 def review_notes(file: RowFile, layout: Layout, *, learns_words: bool) -> list[str]:
@@ -71,7 +125,7 @@ def review_notes(file: RowFile, layout: Layout, *, learns_words: bool) -> list[s
         for name, count in missing.items()
         if count > _FREQUENT * rows
     )
-    return list(map(sanitize_line, warnings))
+    return list(map(sanitize_line, [*warnings, *_review_fragments(file, layout)]))
 
 
 def _list_read_columns(layout: Layout) -> list[str]:

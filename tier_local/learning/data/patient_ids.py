@@ -18,6 +18,14 @@ _PLACEHOLDER = re.compile(
 """Placeholders for an unknown patient."""
 _EXPONENT = re.compile(r"[0-9](?:[.,]([0-9]+))?e(?(1)\+?|\+)([0-9]{1,3})")
 """Matches `3.1e+11` and Java's `1.2345678e7`, but not the hexadecimal `3e11`."""
+_DAY, _YEAR = "(0?[1-9]|[12][0-9]|3[01])", "(19|20)[0-9]{2}"
+_MONTH = "(Jan|Feb|M[aä]r|Mrz|Apr|Ma[yi]|Jun|Jul|Aug|Sep|O[ck]t|Nov|De[cz])"
+_DATE = re.compile(
+    rf"({_DAY}(-|\.? )(?i:{_MONTH})([- ]({_YEAR}|[0-9]{{2}}))?|{_MONTH}[- ][0-9]{{2}}"
+    rf"|{_DAY}/{_DAY}/[0-9]{{2}}|{_DAY}[-/.]{_DAY}[-/.]{_YEAR}|{_YEAR}[-/.](0[1-9]|1[0-2])[-/.]{_DAY})"
+    r"([ T][0-9]{1,2}:[0-9:]+)?"
+)
+"""A spreadsheet turns both `1-3` and `01/03` into `01-Mar`. In capitals, `MAR-01` is a study's code."""
 _MAX_EXACT_DIGITS = 15
 """Of a float, and of a number in Excel."""
 _MAX_PADDED_DIGITS = 20
@@ -25,7 +33,7 @@ _MAX_PADDED_DIGITS = 20
 
 def parse_patient(value: Any) -> str:
     """Return the normalized identifier in a patient column's cell. Raises `InvalidRecordError`."""
-    if isinstance(value, date | time):
+    if isinstance(value, date | time) or (isinstance(value, str) and _DATE.fullmatch(value.strip())):
         raise InvalidRecordError("patient", "a date, not an identifier; export the column as text")
     patient = normalize_patient_id(parse_text("patient", value))
     if _PLACEHOLDER.fullmatch(patient):

@@ -19,12 +19,66 @@ _UNIT = re.compile(
     r"%|°?[cfk]|deg.*|cel|[cm]m ?\[?(hg|h2o)\]?|kpa|bpm|lbs?|oz|in(ch(es)?)?|min|h(ours?)?|d(ays?)?"
     r"|(x? ?10[*^e]?[0-9]+|[kmcμunpfd]?(g|l|mol|m|eq|iu|u|s)|mcg|k|cells|beats|breaths|1?)(/.+)?"
 )
+_OMOP_UNITS = {
+    "8840": "mg/dL",
+    "8751": "mg/L",
+    "8713": "g/dL",
+    "8636": "g/L",
+    "8837": "ug/dL",
+    "8842": "ng/mL",
+    "8845": "pg/mL",
+    "8725": "ng/L",
+    "8753": "mmol/L",
+    "8749": "umol/L",
+    "9557": "meq/L",
+    "8645": "U/L",
+    "8848": "10*3/uL",
+    "9444": "10*9/L",
+    "8815": "10*6/uL",
+    "8554": "%",
+    "8876": "mm[Hg]",
+    "8541": "/min",
+    "586323": "Cel",
+    "9289": "degF",
+    "9529": "kg",
+    "8739": "lb",
+    "8504": "g",
+    "8576": "mg",
+    "8582": "cm",
+    "9330": "in",
+    "9327": "in",
+    "9531": "kg/m2",
+    "8587": "mL",
+    "8519": "L",
+    "8795": "mL/min",
+    "8555": "s",
+    "8505": "h",
+    "8512": "d",
+}
+"""The units of OMOP's most common `unit_concept_id`s."""
+_EQUAL_UNITS = {
+    "cel": "°c|c|degc|celsius",
+    "degf": "°f|f|fahrenheit",
+    "/min": "bpm|(1|beats|breaths)/min",
+    "10*9/l": r"x?10[*^e]?(9/l|3/ul)|k/ul",
+    "10*12/l": r"x?10[*^e]?(12/l|6/ul)",
+    "ug/l": "ng/ml",
+    "ng/l": "pg/ml",
+    "u/l": "iu/l",
+    "%": "percent",
+    "lb": "lbs|lb/av",
+    "in": "inch(es)?|in/(i|us)",
+    "s": "sec(onds?)?",
+    "h": "hours?",
+    "d": "days?",
+}
 
 
 def normalize_unit(text: str) -> str:
     """Return the form in which units are compared, so that `µmol/L` is `umol/l`, and `mm[Hg]` is `mmHg`."""
     plain = unicodedata.normalize("NFKC", text).casefold().replace("μ", "u").replace("mcg", "ug")
-    return re.sub(r"[\s\[\]]", "", plain).replace("_", "/")
+    plain = re.sub(r"[\s\[\]]", "", plain).replace("_", "/")
+    return next((unit for unit, others in _EQUAL_UNITS.items() if re.fullmatch(others, plain)), plain)
 
 
 def is_unit(text: str) -> bool:
@@ -42,6 +96,8 @@ def find_units(
     file: RowFile, header: Header, columns: Mapping[str, str], *, are_readings: bool
 ) -> dict[str, str]:
     """Return the unit that a file states for each of these columns, which are given by role.
+
+    A concept's id is returned only if its unit is unknown, and the file has no written one.
 
     Args:
         file: The data file. It is read only if it has a column of units.
@@ -65,11 +121,16 @@ def find_units(
                 )
                 # OMOP's concept 0 means that the unit is not mapped.
                 if unit not in ("", "0") and re.match(r"[^\w\[]*[0-9]", value):
+                    unit = _OMOP_UNITS.get(unit, unit) if source.casefold().endswith("concept_id") else unit
                     units.setdefault(normalize_unit(unit), unit)
                     quantities.update([] if value in ("0", "1") else [role])
     result: dict[str, str] = {}
     for (role, source), units in found.items():
-        if role in result or not _are_units(source, units.values(), is_flag=role not in quantities):
+        is_known = role in result and not result[role].isdecimal()
+        if is_known or not _are_units(source, units.values(), is_flag=role not in quantities):
+            continue
+        if len(units) > 1 and role in result:
+            # They are spellings of the concept's unit.
             continue
         if len(units) > 1:
             raise InvalidInputError(

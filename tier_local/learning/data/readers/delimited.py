@@ -6,9 +6,10 @@ No row may hold another row's text or only a part of its own, so lines whose end
 import csv
 import io
 import re
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import accumulate, islice
 from typing import Literal, NamedTuple
 
@@ -24,6 +25,8 @@ _PUNCTUATION = ",;"
 """The separators that also occur in prose."""
 _MAX_LINES = 100
 """Lines that a row with unbalanced quotes may span before the whole file is rejected."""
+_MAX_STRAY_PAIRS = 2
+"""Of quotation marks that happen to open one field and to close a later one. More are an exporter's."""
 _DECORATION = re.compile(
     r"(sep=.|```\w*|(?=.*---)[-=+|:;, \t]++|\(\d+ rows?( affected)?\)|\d+ rows? selected\.)\s*"
 )
@@ -44,11 +47,16 @@ class _Span(NamedTuple):
 
 @dataclass(frozen=True)
 class Dialect:
-    """A CSV dialect. Unless it `is_quoted`, a quotation mark is an ordinary character."""
+    """A CSV dialect.
+
+    Unless it `is_quoted`, a quotation mark is an ordinary character. If it `is_tight`, the rows have no space
+    after their commas or semicolons, as prose does.
+    """
 
     separator: str
     is_quoted: bool
     table: TableShape
+    is_tight: bool
 
     @classmethod
     def detect(cls, file: TextFile, head: str) -> "Dialect":
@@ -56,10 +64,12 @@ class Dialect:
         lines = list(io.StringIO(head, newline=""))
 
         def try_dialect(separator: str, is_quoted: bool) -> Dialect:
-            spans = islice(_split(lines, separator, is_quoted), SAMPLE_ROWS)
-            return cls(
-                separator, is_quoted, TableShape.detect([(n, cells) for n, _, cells in spans if cells])
-            )
+            spans = [each for each in islice(_split(lines, separator, is_quoted), SAMPLE_ROWS) if each.cells]
+            table = TableShape.detect([(number, cells or []) for number, _, cells in spans])
+            starts = [each.lines[0] for each in spans if each.number > table.number]
+            tight = sum(len(_split_tightly(line, separator)) > 1 for line in starts)
+            spaced = sum(separator in line for line in starts) - tight
+            return cls(separator, is_quoted, table, separator in _PUNCTUATION and tight >= spaced)
 
         def rank(dialect: Dialect) -> tuple[bool, int]:
             return len(dialect.table.names) > 1 and dialect.table.fit > 0.5, len(dialect.table.names)
@@ -71,10 +81,13 @@ class Dialect:
         literal = try_dialect(quoted.separator, False)
         if literal.table.names != quoted.table.names:
             return quoted
+        if not (faults := sum(quoted._count_faults(file))):
+            return quoted
         # A stray quotation mark can hide all of the first rows.
         if literal.table.keys and not quoted.table.keys:
-            quoted = cls(quoted.separator, True, literal.table)
-        if not (faults := sum(quoted._count_faults(file))):
+            faults = sum(replace(literal, is_quoted=True)._count_faults(file))
+        kinds = Counter(map(quoted._find_fault, quoted._read_spans(file)))
+        if kinds[_JOINED] > _MAX_STRAY_PAIRS and not kinds[_UNBALANCED]:
             return quoted
         return quoted if any(each >= faults for each in accumulate(literal._count_faults(file))) else literal
 
@@ -145,13 +158,15 @@ class Dialect:
 
     def _joins_rows(self, lines: Sequence[str]) -> bool:
         """Return whether a row's lines look like rows themselves. One of them always may."""
-        filled = [line.rstrip("\r\n").split(self.separator) for line in lines if line.strip()]
-        whole, is_punctuation = list(filter(self.table.fits, filled)), self.separator in _PUNCTUATION
+        texts = [line.rstrip("\r\n") for line in lines if line.strip()]
+        split = _split_tightly if self.is_tight else str.split
+        rows = [cells for text in texts if self.table.fits(cells := split(text, self.separator))]
         if not self.table.keys:
-            return not is_punctuation and len(self.table.names) > 1 and len(whole) == len(filled)
+            return len(self.table.names) > 1 and len(rows) >= max(2, len(texts) / 2)
         # In "1, then 2", the number is no identifier.
-        rows = (cells for cells in whole if not re.match(r"\s*\d\d?[,;] ", self.separator.join(cells[:2])))
-        return sum(map(self.table.begins_row, rows)) >= max(2, is_punctuation * len(filled) / 2)
+        rows = [cells for cells in rows if not re.match(r"\s*\d\d?[,;] ", self.separator.join(cells[:2]))]
+        is_punctuation = self.separator in _PUNCTUATION
+        return sum(map(self.table.begins_row, rows)) >= max(2, is_punctuation * len(texts) / 2)
 
     def _continues(self, row: _Span, following: _Span) -> bool:
         """Return whether a faulty line can be the rest of a row's last cell."""
@@ -159,6 +174,11 @@ class Dialect:
         is_closed = self.is_quoted and row.lines[-1].rstrip().endswith('"')
         is_own_row = self.table.begins_row(cells) if self.table.keys else len(cells) > len(self.table.names)
         return self.table.ends_in_prose and not is_closed and not (is_own_row and len(cells) > 1)
+
+
+def _split_tightly(line: str, separator: str) -> list[str]:
+    """Split a line at the separators that no space follows."""
+    return re.split(f"{re.escape(separator)}(?! )", line)
 
 
 def _split(lines: Iterable[str], separator: str, is_quoted: bool) -> Iterator[_Span]:

@@ -55,6 +55,32 @@ def test_a_note_in_several_rows_is_refused():
 
 
 @pytest.mark.parametrize(
+    ("columns", "outcome"),
+    [
+        ({"line": (1, 2)}, "refused"),
+        ({"befund_nr": (7, 7), "Zeile": (1, 2)}, "refused"),
+        ({"note_id": (7, 7), "row_num": (1, 2)}, "refused"),
+        ({"note_id": (7, 7)}, "warned"),
+        ({"mrn": (1, None)}, "warned"),
+        ({"note_id": (7, 8), "row_id": (1, 2)}, "clean"),
+        ({"seq": (1, 2)}, "clean"),
+    ],
+)
+def test_other_forms_of_a_note_in_several_rows_are_named(columns, outcome):
+    rows = [
+        {"mrn": 1, "text": text} | {name: cells[at] for name, cells in columns.items()}
+        for at, text in enumerate(["cough for three days and no", "fever or pain"])
+    ]
+    (file,) = open_tables(rows)
+    if outcome == "refused":
+        with pytest.raises(InvalidInputError, match="several rows"):
+            ConversationLayout.detect(file, {"note": "text"})
+    else:
+        warnings = review_notes(file, ConversationLayout.detect(file, {"note": "text"}), learns_words=True)
+        assert ["spread over rows" in each for each in warnings] == [True] * (outcome == "warned")
+
+
+@pytest.mark.parametrize(
     ("text", "named"),
     [
         (r"{\rtf1\ansi cough\par}", ["RTF"]),

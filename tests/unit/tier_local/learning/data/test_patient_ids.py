@@ -23,6 +23,9 @@ def test_spellings_of_an_identifier_are_one_patient():
         ["1-23"],
         ["12-3"],
         ["3e11"],
+        ["MAR-01"],
+        ["01-02-03"],
+        ["20240301"],
         [0],
         [2**60],
         [2**60 + 1],
@@ -38,6 +41,7 @@ def test_spellings_of_an_identifier_are_one_patient():
     [
         *(None, "", "NA", "n/a", "#N/A", "null", "None", ".", "--", "Unknown", "(blank)", "9999999999", -1),
         *("3.10000E+11", "3,1E+11", "1e+05", "1.234567E7", "1.2345678901234568e+16", 2.0**60),
+        *("01-Mar", "Mar-01", "1. Mrz", "01-MAR-24", "3/1/24", "01.03.2024", "2024-03-01 00:00:00"),
         *(RoundedNumber(2**25), datetime.date(2023, 1, 1), True, "1,2", ["1", "2"]),
     ],
 )

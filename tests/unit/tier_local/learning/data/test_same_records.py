@@ -15,6 +15,7 @@ import pyarrow.parquet
 import pytest
 
 from contracts.task.data import ChatData, ModuleData
+from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.dictionary_check import DictionaryCheck
 from tier_local.learning.data.records import InvalidRecordError
 from tier_local.learning.data.tables import open_tables
@@ -196,6 +197,40 @@ def test_a_note_with_an_unquoted_line_break_is_never_kept_in_part(tmp_path, seed
         row for row in rows if "\n" not in row["text"]
     ]
     assert any("line break" in str(each) for each in found)
+
+
+@pytest.mark.parametrize("separator", [",", ";", "\t", ", "])
+@pytest.mark.parametrize("names", [["name", "text"], ["text", "name"]])
+@pytest.mark.parametrize("last", [21, 40])
+def test_stray_quotation_marks_join_no_rows_without_a_numeric_column(tmp_path, separator, names, last):
+    rows = draw_notes(random.Random(0), names)
+    rows[20]["text"], rows[last]["text"] = '"I cannot sleep', 'about 2"'
+    assert write_unquoted(tmp_path / "notes", rows, separator) == rows
+
+
+@pytest.mark.parametrize("line", ["2019, stent", "2019,stent"])
+@pytest.mark.parametrize("first", ["mrn", "name"])
+@pytest.mark.parametrize("every", [1, 7])
+def test_a_quoted_notes_lines_never_become_rows(tmp_path, line, first, every):
+    rows = draw_notes(random.Random(0), [first, "text"])
+    for row in rows[::every]:
+        row["text"] += f"\n{line}\n{line}"
+    pd.DataFrame(rows).to_csv(tmp_path / "notes", index=False)
+    found = [row.fields for row in open_tables(tmp_path / "notes")[0].rows()]
+    # Without the space, nothing tells such a line from a row.
+    expected = [row for row in rows if "2019,stent" not in row["text"]]
+    assert [each for each in found if isinstance(each, dict)] == expected
+    assert all("quotation marks join" in str(each) for each in found if not isinstance(each, dict))
+
+
+@pytest.mark.parametrize("compression", ["zstd", "none"])
+def test_a_huge_parquet_cell_is_refused(tmp_path, monkeypatch, compression):
+    monkeypatch.setattr("tier_local.learning.data.readers.arrow._MAX_ROW_MIB", 1)
+    table = pyarrow.table({"mrn": [1, 2], "text": ["short", "a" * (2 << 20)]})
+    pyarrow.parquet.write_table(table, tmp_path / "part", compression=compression)
+    for path in (tmp_path / "part", tmp_path):
+        with pytest.raises(InvalidInputError, match="unpack to 2 MiB" if compression == "zstd" else "row 2"):
+            list(open_tables(path)[0].rows())
 
 
 def test_rows_with_spaces_after_their_commas_are_not_joined(tmp_path):

@@ -53,6 +53,25 @@ def test_a_column_of_units_must_agree_with_itself_and_with_the_task():
         task.check(measure(lambda _: "g/L"))
 
 
+def test_a_units_concept_is_compared_with_the_tasks_unit():
+    def measure(**unit):
+        columns = {f"glucose_{name}": lambda _, cell=cell: cell for name, cell in unit.items()}
+        return make_rows(glucose=lambda n: 4 + n % 50 / 10, **columns)
+
+    task = draft(measure(unit_concept_id=8753))
+    assert task.spec.data.dictionary["glucose"].unit == "mmol/L"
+    for same in (measure(unit_concept_id=8753), measure(unit_concept_id=2000000001, unit="mmol/l")):
+        assert len(task.check(same).records) == 240
+    for other in (8840, 2000000001):
+        with pytest.raises(DictionaryError, match="mmol/L"):
+            task.check(measure(unit_concept_id=other))
+
+
+def test_a_time_in_seconds_is_a_quantity():
+    rows = make_rows(time=lambda n: 10_000 + 277 * n, wait_time=lambda n: 20_000 + n * n % 359 * 60)
+    assert set(draft(rows).spec.data.inputs) == {"age", "time", "wait_time"}
+
+
 def test_wards_and_amounts_are_no_units():
     columns = {
         "platelets": lambda n: 20 + n % 70,
