@@ -35,6 +35,9 @@ def submit(
     purpose: Annotated[
         str | None, typer.Option(help="Replace its purpose: one sentence on what the model is for.")
     ] = None,
+    author: Annotated[
+        str | None, typer.Option(help="Replace its author: a person and their institution.")
+    ] = None,
     out: Annotated[
         Path | None, typer.Option(help="Keep task.json, the terms and the initial adapter in this folder.")
     ] = None,
@@ -67,12 +70,12 @@ def submit(
     hub = None if dry_run else open_hub(url, token_file, _config)
     changes = (read_json_object(terms) if terms else {}) | parse_term_assignments(term or ())
     changes |= {"rounds": rounds} if rounds else {}
-    if (out or rounds or name or purpose) and task.is_dir():
-        message = f"{task} is already built; --name, --purpose, --out and --rounds need its draft"
+    if (out or rounds or name or purpose or author) and task.is_dir():
+        message = f"{task} is already built; --name, --purpose, --author, --out and --rounds need its draft"
         raise bad_input(message, "bad_usage")
     with TemporaryDirectory() as scratch:
         if task.is_file():
-            draft = _load_draft(task, model_cache, name=name, purpose=purpose, terms=changes)
+            draft = _load_draft(task, model_cache, name=name, purpose=purpose, author=author, terms=changes)
             if not (dry_run or template):
                 # Building can take minutes.
                 draft.spec.require_name_and_purpose()
@@ -81,6 +84,8 @@ def submit(
             built, cost = _read_built(task, changes), {}
         if not built.spec.has_noisy_updates:
             print_status(f"warning: {WAIVER_NOTICE}")
+        if built.spec.author is None and hub is not None:
+            print_status("warning: the task names no author, which the hospitals' review will point out")
         tolerated, fault_tolerance = built.spec.assess_fault_tolerance(built.terms)
         if hub is not None and template:
             built.upload(hub)

@@ -18,6 +18,8 @@ MAX_SITES = 100
 MAX_TASKS = 32
 """The tasks that a node offers and reports at once."""
 MAX_WAITS = 200
+MAX_NAMED = 50
+"""The networks that an offer names."""
 
 UnixSeconds = Annotated[StrictInteger, Field(ge=0, lt=1 << 36)]
 """A Unix time small enough to be formatted as a date."""
@@ -280,6 +282,17 @@ def lacks_hospitals(report: NetworkTask) -> bool:
     return cause in ("server_unreachable", "hospitals_refused")
 
 
+class TaskOrigin(LifecycleModel):
+    """The consortium that a task comes from, according to a node. Its hospitals cannot verify this.
+
+    `hub` is its hub's host name. `networks` are those that the hub lists for the task, by their names or else
+    their addresses.
+    """
+
+    hub: Annotated[str, Field(max_length=300)]
+    networks: Annotated[tuple[Annotated[str, Field(max_length=100)], ...], Field(max_length=MAX_NAMED)] = ()
+
+
 class Offer(LifecycleModel):
     """A task as a node presents it to its hospitals.
 
@@ -294,6 +307,7 @@ class Offer(LifecycleModel):
     task: NonNegativeInt | None
     rounds: Annotated[StrictInteger, Field(ge=1, le=MAX_ROUNDS)] = 1
     terms: Terms | None = None
+    origin: TaskOrigin | None = None
     training_s: PositiveInt | None = None
     committing_s: PositiveInt | None = None
     round: NonNegativeInt = 0

@@ -55,7 +55,8 @@ _SHOWN_KEYS = ("adapter.rank", "training.epochs", "training.batch_size")
 _HEADER = f"""\
 # A Collegium task. Edit it as needed; the task spec reference lists all other keys.
 # Every network will read these settings, including the labels and scales that come from your data.
-# Before you submit it, choose a name and add `purpose = "{PLACEHOLDER_PURPOSE}"`. Hospitals read both."""
+# Before you submit it, choose a name and add `purpose = "{PLACEHOLDER_PURPOSE}"`.
+# Add `author = "your name and institution"` too. Hospitals read all three."""
 _COMMENTS = {
     "name": 'lowercase letters, digits and "-"',
     "hospital_size": "records at a typical hospital (patients, if ε protects them); sets the defaults",
@@ -81,7 +82,18 @@ _COMMENTS = {
     "privacy.epsilon": "of the whole task; the noise follows from it",
 }
 _INLINE_TABLES = ("data.expected_shares", "data.stratum_weights", "data.trainer_roles", "data.trainer_types")
-_ORDER = ("name", "purpose", "model", "rounds", "hospital_size", "columns", "data", "adapter", "training")
+_ORDER = (
+    "name",
+    "purpose",
+    "author",
+    "model",
+    "rounds",
+    "hospital_size",
+    "columns",
+    "data",
+    "adapter",
+    "training",
+)
 
 
 class Draft(BaseModel):

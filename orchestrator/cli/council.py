@@ -323,6 +323,7 @@ def _describe(action: _ReviewedAction) -> str:
     lines = [f"Governance action {file.action.digest}"]
     if spec is not None:
         lines.append(sanitize_line(f"Task: {spec.name} ({spec.data.kind})"))
+        lines.append(sanitize_line(f"Author, as the task states: {spec.author or 'none'}"))
         lines.append(sanitize_line(f"Purpose, as stated by its author: {spec.purpose or 'none'}"))
     elif isinstance(file.action.call, CreateTask):
         lines.append("Pass --spec to see the task's name and purpose.")

@@ -9,11 +9,21 @@ from http import HTTPStatus
 from itertools import islice
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from urllib.parse import urlsplit
 
 from collegium.client.artifacts import download
 from collegium.common.hub_errors import HubError
 from collegium.common.system.clock import Clock
-from contracts.api.lifecycle import MAX_TASKS, NetworkReports, Offer, Party, Wait, WaitCause
+from contracts.api.lifecycle import (
+    MAX_NAMED,
+    MAX_TASKS,
+    NetworkReports,
+    Offer,
+    Party,
+    TaskOrigin,
+    Wait,
+    WaitCause,
+)
 from contracts.errors import InvalidTaskSpecError
 from contracts.protocol.terms import Terms
 from contracts.protocol.views import TaskView
@@ -92,6 +102,8 @@ class TaskTracker:
         self._read_due_s = -math.inf
         self._clock_ahead_s = 0.0
         self._hub_waits: dict[int, Sequence[Wait]] = {}
+        self._networks = {each.key: each.offer.origin.networks for each in self.tasks if each.offer.origin}
+        """The networks that the hub has last listed for each task."""
         self._outages: list[tuple[str | None, Wait]] = []
         """Each with the digest of the only file that it concerns, if any."""
         self._logged: dict[str, str] = {}
@@ -253,6 +265,8 @@ class TaskTracker:
             self._hub_waits[task] = [self._build_wait("hub", "working")]
             return
         self._hub_waits[task], address = found.waits, self._config.address
+        names = (sanitize_line(each.name or each.node or "")[:100] for each in found.parts)
+        self._networks[task] = tuple(islice(names, MAX_NAMED))
         own = next((each for each in found.parts if each.node == address), None)
         # Only a refusal has a reason.
         if own is None or not own.reason or own.since_unix_s is None or address in view.approved:
@@ -295,11 +309,13 @@ class TaskTracker:
         ]
         for each in tasks:
             each.offer = each.offer.model_copy(update={"terms": self._find_delegated_terms(int(each.key))})
-        known = {each.offer.spec_digest for each in tasks}
+        known, hub = {each.offer.spec_digest for each in tasks}, urlsplit(str(self._config.hub_url)).hostname
         tasks += [
             self._describe_template(each, earlier.get(each)) for each in self._templates if each not in known
         ]
         for each in tasks:
+            origin = TaskOrigin(hub=hub or "", networks=self._networks.get(each.key, ()))
+            each.offer = each.offer.model_copy(update={"origin": origin})
             if last := earlier.get(each.key):
                 each.name, each.hospitals = last.name, last.hospitals
             if spec := self._specs.get(each.offer.spec_digest):

@@ -20,7 +20,13 @@ from contracts.task import TaskSpec
 from tier_local.hospital.dataset_fit import IncomingRecords
 from tier_local.learning.data.records import hash_record_files, hash_record_lines, hash_record_mixtures
 from tier_local.site.checkpoints import delete_checkpoints
-from tier_local.site.policy.approval import list_offered_tasks, replace_policy, with_dataset, without_grants
+from tier_local.site.policy.approval import (
+    find_offered_task,
+    list_offered_tasks,
+    replace_policy,
+    with_dataset,
+    without_grants,
+)
 from tier_local.site.policy.budgets import find_delta_refusal
 from tier_local.site.policy.schema import Dataset, Policy, find_privacy_gap, find_privacy_refusal, read_policy
 from tier_local.site.settings import SiteFile
@@ -131,8 +137,22 @@ class DatasetProtection:
         return self._describe_waiver(read_policy(self._site.policy_file), hash_record_files(self.folder))
 
     def waive(self, disclosure_digest: str) -> None:
-        """Let approved tasks use the current records without differential privacy. See `with_waiver`."""
+        """Store a waiver for the current records, which takes effect with an approval. See `with_waiver`.
+
+        Raises:
+            MachineStateError: It would lift the limits of approved tasks, of which none needs it.
+        """
         with self._lock_policy() as policy:
+            current = policy.get_dataset(self.name).restrict_to(hash_record_files(self.folder))
+            digests = [] if current.privacy_waived else self._list_unexpired_tasks(policy)
+            specs = [spec for each in digests if (spec := find_offered_task(self._site.state_folder, each))]
+            if specs and not any(find_privacy_gap(policy.privacy, current, spec) for spec in specs):
+                raise MachineStateError(
+                    f"no approval for {self.name} needs a waiver, but one would at once lift your limits on "
+                    f"ε for the task {specs[0].name}. Give it with the approval that needs it: "
+                    "`collegium hospital approve DIGEST --waive`",
+                    "needs_approval",
+                )
             replace_policy(self._site.policy_file, self.with_waiver(policy, disclosure_digest))
 
     def with_waiver(self, policy: Policy, disclosure_digest: str | None) -> Policy:

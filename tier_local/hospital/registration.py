@@ -264,6 +264,16 @@ def preview_dataset(
         return preview.model_copy(update={"problem": UploadProblem(code=error.code, detail=detail)})
 
 
+def rehearse_registration(
+    hospital: Hospital, spec: TaskSpec, file: Path, progress: Callable[[str], None], choices: Registration
+) -> None:
+    """Raise if `check_dataset` would refuse to register a file as it is. Stores nothing."""
+    with hiding_folder(file):
+        checked = _check_file(hospital, spec, file, (), NO_MAPPING, progress)
+        checked.require_mostly_kept(NO_MAPPING.max_left_out)
+        _prepare(hospital, spec, checked, hash_patients(hospital, checked.patients), choices, NO_MAPPING)
+
+
 def _check_file(
     hospital: Hospital,
     spec: TaskSpec,

@@ -158,7 +158,8 @@ def review_task(
         outlook = predict_budget(state, policy, spec, uses, dataset, read_patients().named)
         facts |= outlook.to_facts()
         warnings, retraining = warnings + outlook.list_risks(), outlook.retraining
-    summary = TaskSummary(spec, hospital.settings.network, policy, uses, grant, status.task)
+    origin = offer.origin if offer else None
+    summary = TaskSummary(spec, hospital.settings.network, policy, uses, grant, status.task, origin)
     return OfferReview(
         **dict(status),
         summary=summary.to_facts(),

@@ -4,6 +4,7 @@ import math
 from collections.abc import Collection
 from dataclasses import dataclass
 
+from contracts.api.lifecycle import MAX_NAMED, TaskOrigin
 from contracts.job import GrantedUse
 from contracts.sanitize import quote
 from contracts.task import TaskSpec
@@ -26,6 +27,7 @@ class TaskSummary:
         uses: The uses that are granted, or else asked for.
         grant: The planned or the current approval, if any.
         number: The task's number in the consortium, if the network has told it.
+        origin: Likewise, the consortium.
     """
 
     spec: TaskSpec
@@ -34,6 +36,7 @@ class TaskSummary:
     uses: Collection[GrantedUse]
     grant: Grant | None
     number: int | None = None
+    origin: TaskOrigin | None = None
 
     def to_facts(self) -> Facts:
         """Return a short answer to each of the five questions."""
@@ -51,11 +54,17 @@ class TaskSummary:
             if self.number is None
             else f"its task {self.number}, {self.spec.name}"
         )
+        consortium = "Your network's consortium"
+        if origin := self.origin:
+            consortium = f"The consortium with the hub {quote(origin.hub)}"
+        author = "It names no author, so ask your network who wrote it."
+        if self.spec.author is not None:
+            author = f"Its author is given as {quote(self.spec.author, 200)}."
         return (
-            f"The consortium that your network, {self.network}, belongs to asks {self.policy.site} to take "
-            f"part in {request}. The consortium's council answers for the request, and your network only "
-            "passes it on. This site cannot verify who wrote it or that the council signed it, so compare "
-            "its digest with the council's."
+            f"{consortium} asks {self.policy.site} to take part in {request}. {author} This site has "
+            "verified only the task's digest, which covers the author's name and the purpose. It cannot "
+            f"verify that these are true, or what your network, {self.network}, states about the consortium. "
+            "So compare the digest with the one that the council signed."
         )
 
     def _describe_purpose(self) -> str:
@@ -101,10 +110,15 @@ class TaskSummary:
             later += f" (or to {' or '.join(self.policy.destinations)}, which your policy permits)"
         noise = "with added noise" if privacy else "without noise"
         listed = ", and ".join(filter(None, (", ".join(results[:-1]), results[-1])))
+        names = self.origin.networks if self.origin else ()
+        asked = ""
+        if names:
+            more = ", and possibly more" * (len(names) == MAX_NAMED)
+            asked = f" The networks asked to take part are {', '.join(map(quote, names))}{more}."
         return (
             f"Your records stay here. Your site sends, {noise}, {listed}. These go to {network} "
             f"({self.network}), and are combined with any other hospitals' results. The combined results "
-            f"go to {later}. If yours is the only hospital, they see your own."
+            f"go to {later}. If yours is the only hospital, they see your own.{asked}"
         )
 
     def _describe_protection(self) -> str:

@@ -218,7 +218,7 @@ def _withdraw(
 
 
 def _find_chosen(selected: Sequence[Record], present: Sequence[Record]) -> list[Record]:
-    """Return the selected records, and in place of one that names no patient, the stored ones that it means."""
+    """Return the selected records. One that names no patient is replaced by the stored ones that it means."""
     given, matches = {each.identity for each in selected if not each.patient}, defaultdict(list)
     for each in present if given else ():
         if (identity := replace(each, patient=None).identity) in given:
@@ -226,13 +226,13 @@ def _find_chosen(selected: Sequence[Record], present: Sequence[Record]) -> list[
     chosen = []
     for number, record in enumerate(selected, 1):
         found = [] if record.patient else matches[record.identity]
-        if (patients := len({each.patient for each in found} - {None})) > 1:
-            if not (found := [each for each in found if not each.patient]):
-                raise bad_input(
-                    f"nothing was withdrawn: {patients} patients have record {number}, which names none of "
-                    "them. Give it with its `patient` as it is stored, or withdraw the patient",
-                    "ambiguous_record",
-                )
+        patients = len({each.patient for each in found} - {None})
+        if patients > 1 and not (found := [each for each in found if not each.patient]):
+            raise bad_input(
+                f"nothing was withdrawn: {patients} patients have record {number}, which names none of "
+                "them. Give it with its `patient` as it is stored, or withdraw the patient",
+                "ambiguous_record",
+            )
         chosen += found or [record]
     return chosen
 

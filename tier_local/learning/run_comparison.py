@@ -25,7 +25,7 @@ from tier_local.learning.evaluation.results import (
 )
 from tier_local.learning.run import Run
 
-_COMPUTED_KEYS = {"manifest", "initial_adapter_digest", "name", "purpose"}
+_COMPUTED_KEYS = {"manifest", "initial_adapter_digest", "name", "purpose", "author"}
 _MAX_SETTINGS, _MAX_VALUE_CHARACTERS = 12, 40
 
 

@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from contracts.api.lifecycle import TaskOrigin
 from contracts.task import TaskSpec
 from contracts.task.tags import BUILTIN_TAGS
 from tests.support.local_policies import make_private
@@ -43,6 +44,18 @@ def test_every_kind_gets_five_answers_without_raw_data_structures(kind: str) -> 
     assert all(column in which for column in spec.data.columns)
     texts = [*sentences, *(f"{a} {b}" for facts in describe_task(spec).values() for a, b in facts.items())]
     assert not [text for text in texts if "{" in text.replace("{text}", "") or "Column 1" in text]
+
+
+def test_the_author_the_consortium_and_the_recipients_are_named():
+    origin = TaskOrigin(hub="hub.example.org", networks=("east", "west"))
+    spec = changed(CHAT, author="Stroke unit, Example Hospital")
+    who, _, _, to_whom, _ = (
+        TaskSummary(spec, "aurora", POLICY, ["train"], None, 4, origin).to_facts().values()
+    )
+    assert all(each in who for each in (spec.author, origin.hub, "aurora"))
+    assert all(each in to_whom for each in origin.networks)
+    assert spec.digest != CHAT.digest
+    assert b"author" not in CHAT.canonical_bytes()
 
 
 def test_only_what_is_granted_is_said_to_leave() -> None:

@@ -265,16 +265,17 @@ def _confirm_waiver(hospital: Hospital, name: str, yes: Yes = False) -> dict[str
     scope=Scope.POLICY,
     audit="waive differential privacy for data set {name}",
     ask=_confirm_waiver,
-    output="Differential privacy is waived for {name}.{hospital.restart_hint}",
+    output="Differential privacy is waived for the tasks that you approve for {name}.{hospital.restart_hint}",
 )
 def waive_privacy(
     hospital: Hospital,
     name: NamedDataset,
     disclosure_digest: Annotated[Digest, InBody("Confirms that this disclosure was read.", has_option=False)],
 ) -> Waiver:
-    """Let approved tasks use a data set's current records without differential privacy.
+    """Waive differential privacy for a data set's current records, before an approval that needs it.
 
-    The command first shows who could then learn what.
+    The command first shows who could then learn what. If the data set has approved tasks and none needs the
+    waiver, give it with an approval instead.
     """
     (protection := hospital.get_protection(name)).waive(disclosure_digest)
     return protection.describe_waiver()

@@ -10,6 +10,7 @@ from pydantic import Field
 
 from collegium.common.cli.output import CommandError, bad_input, print_status
 from collegium.common.machine.api.tokens import Scope
+from collegium.common.machine.errors import translate_errors
 from collegium.common.machine.operations.commands import Yes, confirm
 from collegium.common.machine.operations.declaration import (
     Caller,
@@ -30,11 +31,13 @@ from contracts.task.plugin import MAX_PLUGIN_BYTES
 from tier_local.common.files import mmap_file
 from tier_local.common.network import SiteName
 from tier_local.hospital import decisions, plugins, review
+from tier_local.hospital.datasets import Registration
 from tier_local.hospital.decisions import StartCheck
 from tier_local.hospital.hospital import Hospital
 from tier_local.hospital.operations import datasets, models
 from tier_local.hospital.operations.inputs import SpecFile, TaskDigest, pin_task
 from tier_local.hospital.plugins import PluginSummary
+from tier_local.hospital.registration import rehearse_registration
 from tier_local.hospital.review import OfferReview
 from tier_local.hospital.tasks import HospitalTask
 from tier_local.learning.plugins.review import PluginReview, review_plugin
@@ -270,6 +273,7 @@ def approve_task(
             models.fetch_model.perform(caller, hospital=hospital, digest=digest, spec=spec)
             if reviewed is not None:
                 _confirm_forecast(hospital, spec, grant, records.save(), reviewed, asks=asks)
+        _require_registrable(hospital, spec, grant.dataset, records.save(), progress)
         approve(progress)
         _register_first_records(hospital, caller, spec, grant.dataset, records)
         return review.review_task(hospital, spec)
@@ -291,6 +295,21 @@ def _confirm_forecast(
         print_status(f"WARNING ({risk.code}): {risk.message}")
     if new and asks:
         confirm(f"approve {spec.name} all the same")
+
+
+def _require_registrable(
+    hospital: Hospital, spec: TaskSpec, dataset: str, file: Path, progress: Callable[[str], None]
+) -> None:
+    """Refuse the records before their task is approved."""
+    try:
+        with translate_errors():
+            rehearse_registration(hospital, spec, file, progress, Registration(dataset))
+    except CommandError as error:
+        message = (
+            f"{error}. The task is not approved. To pass any option named above, approve without "
+            f"--records, and then run `collegium hospital dataset FILE --register --dataset {dataset}`"
+        )
+        raise CommandError(message, code=error.code, exit_code=error.exit_code) from error
 
 
 def _register_first_records(

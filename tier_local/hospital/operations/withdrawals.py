@@ -147,7 +147,7 @@ def withdraw_records(
 ) -> WithdrawalReport:
     """Erase records, leave them out of later uploads, and list the rounds that used them.
 
-    Your own models that were built with them are erased too, for which the command asks first. This cannot be undone.
+    This cannot be undone. Your own models that used them are erased too, for which the command asks first.
     """
     return withdrawal.withdraw(
         hospital, records, lines, heldout_lines, patients, dry_run=dry_run, dataset=dataset

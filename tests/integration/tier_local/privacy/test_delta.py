@@ -70,6 +70,24 @@ def test_a_large_hospital_is_refused_at_every_stage(
     test_backup.run(*approve, smaller.file)
 
 
+def test_records_that_are_too_many_for_the_delta_leave_the_task_unapproved(task, tmp_path, monkeypatch):
+    site = Site(tmp_path / "site")
+    shrink_room(monkeypatch, 50)
+    approve = ["hospital", "approve", "--yes", "--config", site.home, "--spec", task.file]
+    before = site.hospital.read_policy()
+    refused = test_backup.run(*approve, "--records", task.rows, exit_code=3)
+    assert (refused["error"]["code"], site.hospital.read_policy()) == ("delta_too_large", before)
+
+
+def test_a_waiver_lifts_the_limits_of_an_approved_task_only_with_an_approval(task, tmp_path, monkeypatch):
+    (site := Site(tmp_path / "site")).join(task, "stays")
+    shrink_room(monkeypatch, 50)
+    refused = test_backup.run("hospital", "waive", "stays", "--yes", "--config", site.home, exit_code=3)
+    assert (refused["error"]["code"], refusal(site, task)) == ("needs_approval", Rule.PRIVACY)
+    site.run("approve", task.spec.digest, "--waive", "--yes")
+    assert refusal(site, task) is None
+
+
 def test_a_simulation_refuses_a_large_hospital(
     draft: collegium.Task, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -10,7 +10,15 @@ import pytest
 
 from collegium.common.machine.api.store import ApiStore
 from collegium.common.system.clock import Clock
-from contracts.api.lifecycle import Decision, HospitalReports, NetworkReports, Participation, Wait, WaitCause
+from contracts.api.lifecycle import (
+    Decision,
+    HospitalReports,
+    NetworkReports,
+    Participation,
+    TaskPart,
+    Wait,
+    WaitCause,
+)
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.views import TaskView
 from deploy.node.single_hospital import delegate_decisions
@@ -86,6 +94,19 @@ def test_without_an_event_the_chain_is_read_only_after_a_failure_or_a_minute(tmp
     assert offer.call_args.args[-1] == 7200, "and get the chain's time"
     clock.monotonic_s, chain.read.side_effect = lambda: 60, [ChainUnavailableError("down"), 0]
     assert [count_reads(), count_reads(), count_reads()] == [1, 1, 0]
+
+
+def test_an_offer_names_the_hub_and_the_networks_also_while_the_hub_is_down(node, tmp_path):
+    parts = [TaskPart(name=name, state="offered", since_unix_s=1) for name in ("east", "west")]
+    hub = Mock(task_templates=list, lifecycle=lambda _: Mock(waits=(), parts=parts))
+    login = Mock(connect=lambda: hub)
+    node.tracker = TaskTracker(node.config, lambda: node.chain, login, lambda *_: NETWORK, Clock())
+    node.tracker._specs[TERMS.spec_digest] = task_spec()
+    node.track(lambda _: VIEW)
+    (restarted := Node(tmp_path)).track(lambda _: VIEW)
+    origin = restarted.tracker.tasks[0].offer.origin
+    assert (origin, origin.networks) == (node.tracker.tasks[0].offer.origin, ("east", "west"))
+    assert f"//{origin.hub}" in node.config.hub_url
 
 
 def test_a_hospital_is_named_only_after_it_has_agreed_and_until_it_withdraws(
@@ -197,6 +218,7 @@ def test_a_backups_decisions_cause_no_signature(node: Node) -> None:
 def connect_hub(node: Node, monkeypatch: pytest.MonkeyPatch, **own: object) -> Mock:
     """Give the node a hub that shows this as its network's part in every task."""
     part = Mock(node=node.config.address, **{"reason": None} | own)
+    part.name = "aurora"
     hub = Mock(lifecycle=lambda _: Mock(waits=(), parts=[part]), task_templates=list)
     monkeypatch.setattr(HubLogin, "connect", lambda _: hub)
     monkeypatch.setattr(task_tracker, "download", Mock(side_effect=SetupError("no such file")))
