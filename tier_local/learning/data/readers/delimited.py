@@ -23,6 +23,9 @@ from tier_local.learning.data.rows import Row
 _SEPARATORS = {"\t": "tabs", ";": "semicolons", ",": "commas", "|": "bars"}
 _PUNCTUATION = ",;"
 """The separators that also occur in prose."""
+_PROSE_PUNCTUATION = re.compile(r'(?<=[0-9]),(?=[0-9])|[,;](?=""|\s*$)')
+_MIN_ROW_SHARE = 0.75
+"""Of the lines in quotation marks, if only their number of fields shows that they are rows."""
 _MAX_LINES = 100
 """Lines that a row with unbalanced quotes may span before the whole file is rejected."""
 _MAX_STRAY_PAIRS = 2
@@ -159,10 +162,13 @@ class Dialect:
     def _joins_rows(self, lines: Sequence[str]) -> bool:
         """Return whether a row's lines look like rows themselves. One of them always may."""
         texts = [line.rstrip("\r\n") for line in lines if line.strip()]
+        if not self.table.keys:
+            # Without a column of numbers, the comma in 1,000 is prose too. So is one that ends a line.
+            texts = [_PROSE_PUNCTUATION.sub("", text) for text in texts]
         split = _split_tightly if self.is_tight else str.split
         rows = [cells for text in texts if self.table.fits(cells := split(text, self.separator))]
         if not self.table.keys:
-            return len(self.table.names) > 1 and len(rows) >= max(2, len(texts) / 2)
+            return len(self.table.names) > 1 and len(rows) >= max(2, _MIN_ROW_SHARE * len(texts))
         # In "1, then 2", the number is no identifier.
         rows = [cells for cells in rows if not re.match(r"\s*\d\d?[,;] ", self.separator.join(cells[:2]))]
         is_punctuation = self.separator in _PUNCTUATION
