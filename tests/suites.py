@@ -178,6 +178,13 @@ SUITES: Mapping[str, Sequence[Batch]] = {
         Batch(("browser",), 6, ("orchestrator/dashboard", "tier_local/hospital/static")),
         Batch(("examples",), 14, ("examples",), shares_fixtures=False),
         Batch(
+            ("compatibility/test_ethereumjs.py",),
+            11,
+            ("collegium/common/chain", "orchestrator/chain"),
+            processes=1,
+            prerequisites=("tests/compatibility/ethereumjs/node_modules/.ready",),
+        ),
+        Batch(
             ("compatibility",),
             5,
             ("contracts/evm/src", "collegium/common/chain"),

@@ -134,8 +134,13 @@ class ExternalChain(Anvil):
             "to": to,
             "value": value_wei,
             "gas": 21_000,
-            "gasPrice": 2 * int(self.rpc("eth_gasPrice"), 16),
         }
+        price_wei = 2 * int(self.rpc("eth_gasPrice"), 16)
+        # EthereumJS's `eth_gasPrice` fails while the latest block holds a legacy transaction.
+        if "baseFeePerGas" in self.rpc("eth_getBlockByNumber", "latest", False):
+            fields |= {"maxFeePerGas": price_wei, "maxPriorityFeePerGas": price_wei // 2}
+        else:
+            fields["gasPrice"] = price_wei
         raw = bytes(Account.sign_transaction(fields, self.funder_key).raw_transaction)
         self.wait_for_success(self.rpc("eth_sendRawTransaction", "0x" + raw.hex()))
 

@@ -348,7 +348,7 @@ class ChainConsortium:
 
     def close_phase(self, task: int) -> None:
         """Advance the open round, after its deadline if a message is missing."""
-        if not any(self.anvil.call(self.deployment.rounds, calldata("Rounds", "isDue", task), "pending")):
+        if not self.reader.is_due(task):
             self.anvil.pass_time(PHASE_S + 1)
         self.advance(task)
 

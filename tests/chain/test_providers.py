@@ -83,7 +83,9 @@ def test_provider_error_with_data_is_not_a_revert() -> None:
 
 
 @pytest.mark.parametrize(
-    "quirks", [Quirks(base_fee="none"), Quirks(base_fee="zero"), MANY_QUIRKS], ids=["none", "zero", "no tip"]
+    "quirks",
+    [Quirks(base_fee="none"), Quirks(base_fee="zero"), MANY_QUIRKS, Quirks(lacks=("eth_gasPrice",))],
+    ids=["none", "zero", "no tip", "no gas price"],
 )
 def test_transactions_are_priced_and_replaced(
     played: ChainConsortium, quirks: Quirks, tmp_path: Path

@@ -11,14 +11,16 @@ from eth_keys import keys
 from eth_keys.exceptions import BadSignature, ValidationError
 from eth_utils.address import to_checksum_address
 
-from tests.chain.anvil import Anvil
+from collegium.common.chain.client import Rpc
+from collegium.common.chain.sender import TransactionSender
+from collegium.common.chain.transactions import CallData
+from tests.chain.anvil import RICH_KEYS, Anvil
 from tests.support.paths import REPOSITORY
 
 _EVM = REPOSITORY / "contracts" / "evm"
 _SOURCE = "test/helpers/OwnedWallet.sol"
 _OPENZEPPELIN = "@openzeppelin/"
 _IMPORT = re.compile(r'^import (?:\{[^}]*\} from )?"([^"]+)";', re.MULTILINE)
-_GAS = 1_000_000
 _SIGNATURE_BYTES = 65
 
 
@@ -38,10 +40,9 @@ HOSTILE = (WalletBehaviour.BURN, WalletBehaviour.REVERT, WalletBehaviour.SHORT, 
 
 def deploy_wallet(anvil: Anvil, owner: str, behaviour: WalletBehaviour = WalletBehaviour.HONEST) -> str:
     """Deploy a wallet for which ``owner`` signs, and return its address. Needs automatic mining."""
-    account = anvil.rpc("eth_accounts")[0]
+    sender = TransactionSender(Rpc(anvil.rpc_url), int(anvil.rpc("eth_chainId"), 16), RICH_KEYS[0])
     data = "0x" + _creation_code() + encode(["address", "uint8"], [owner, int(behaviour)]).hex()
-    sent = anvil.rpc("eth_sendTransaction", {"from": account, "data": data, "gas": hex(_GAS)})
-    return str(to_checksum_address(anvil.wait_for_success(sent)["contractAddress"]))
+    return str(to_checksum_address(sender.transact(CallData(None, data))["contractAddress"]))
 
 
 def recover_account(digest: str, signature: str) -> str | None:

@@ -3,7 +3,6 @@
 from dataclasses import dataclass
 
 from collegium.common.chain.client import Rpc
-from collegium.common.chain.endpoint import RpcRequest
 from collegium.common.chain.errors import RpcRejectedError
 from collegium.common.chain.values import parse_object, parse_quantity
 
@@ -30,13 +29,25 @@ def fetch_gas_prices(rpc: Rpc) -> GasPrices:
     Raises:
         ChainError: The endpoint failed, or its response is invalid.
     """
-    requests: list[RpcRequest] = [("eth_gasPrice", ()), ("eth_getBlockByNumber", ("latest", False))]
     try:
-        tip, price, header = rpc.batch([("eth_maxPriorityFeePerGas", ()), *requests])
+        tip, price, header = rpc.batch(
+            [
+                ("eth_maxPriorityFeePerGas", ()),
+                ("eth_gasPrice", ()),
+                ("eth_getBlockByNumber", ("latest", False)),
+            ]
+        )
     except RpcRejectedError:
-        tip, (price, header) = None, rpc.batch(requests)
+        # One of the two suggestions suffices.
+        tip, price, header = None, None, rpc.head()
+        try:
+            price = rpc.request("eth_gasPrice")
+        except RpcRejectedError:
+            tip = rpc.request("eth_maxPriorityFeePerGas")
     base_fee = parse_object(header, "newest block").get("baseFeePerGas")
     base_fee_wei = None if base_fee is None else parse_quantity(base_fee, "base fee")
-    suggested_wei = parse_quantity(tip, "tip") if tip is not None and base_fee_wei else 0
-    tip_wei = max(suggested_wei, parse_quantity(price, "gas price") - (base_fee_wei or 0))
+    tip_wei = 0 if tip is None else parse_quantity(tip, "tip")
+    if price is not None:
+        min_tip_wei = parse_quantity(price, "gas price") - (base_fee_wei or 0)
+        tip_wei = max(tip_wei, min_tip_wei) if base_fee_wei else min_tip_wei
     return GasPrices(base_fee_wei, tip_wei, parse_quantity(header.get("gasLimit"), "gas limit"))

@@ -77,6 +77,7 @@ def _checks(
         yield "contracts", partial(_contracts, rpc, deployment)
         yield "logs", partial(_logs, rpc, deployment, for_hub)
         if for_hub:
+            yield "estimates", partial(_estimates, rpc, deployment)
             yield "pending block", partial(_pending, rpc, deployment)
         if for_hub and not deployment.has_builtin_chain:
             yield "empty blocks", partial(_empty_blocks, rpc)
@@ -173,8 +174,17 @@ def _logs(rpc: Rpc, deployment: Deployment, for_hub: bool) -> _Outcome:
     return "ok", f"log queries over {len(part)} blocks are accepted"
 
 
+def _estimates(rpc: Rpc, deployment: Deployment) -> _Outcome:
+    data = "0x" + calldata("Lens", "taskOf", _NO_TASK).hex()
+    if isinstance(rpc.estimate_gas([{"to": deployment.lens, "data": data}])[0], ContractRevertError):
+        return "ok", "gas estimates show which calls would revert"
+    return (
+        "note",
+        "gas estimates hide reverts, so the hub pays for calls that fail; consider another endpoint",
+    )
+
+
 def _pending(rpc: Rpc, deployment: Deployment) -> _Outcome:
-    rpc.estimate_gas([{"to": deployment.tasks, "data": "0x" + calldata("Tasks", "taskCount").hex()}])
     rpc.call(deployment.tasks, calldata("Tasks", "taskCount"), "pending")
     if has_pending_block(rpc):
         return "ok", "calls on the pending block are supported"

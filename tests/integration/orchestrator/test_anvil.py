@@ -10,6 +10,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -141,44 +142,52 @@ def write_key(path: Path, chain: Anvil) -> str:
 
 @pytest.fixture
 def hub(tmp_path: Path) -> Iterator[Hub]:
-    with running_anvil(tmp_path / "anvil.log", "--block-time", "0.25") as chain:
-        port = reserve_port()
-        environment = os.environ | {"COLLEGIUM_CONFIG": str(tmp_path / "hub.toml")}
-        settings = {"mode": "development", "port": port, "relayer_key_file": "relayer"}
-        write_key(tmp_path / "relayer", chain)
-        run_command(
-            environment,
-            *("hub", "init", f"--public-url=http://127.0.0.1:{port}", f"--rpc-url={chain.rpc_url}"),
-            *(f"--set={name}={value}" for name, value in settings.items()),
-            *(f"--member={member}" for member in MEMBERS),
-            *(f"--threshold={THRESHOLD}", "--min-phase-s=1"),
-        )
-        # This test coordinates the rounds itself.
-        written = (tmp_path / "hub.toml").read_text()
-        (tmp_path / "hub.toml").write_text(written.replace("\nflower_home =", "\n#flower_home ="))
-        server = start(environment, tmp_path, "api")
-        worker = start(environment, tmp_path, "worker")
-        token = (tmp_path / "tokens" / "admin").read_text().strip()
-        deployment = Deployment.parse((tmp_path / "deployment.json").read_bytes())
-        session = httpx.Client(
-            base_url=f"http://127.0.0.1:{port}", headers={"Authorization": f"Bearer {token}"}, timeout=30
-        )
-        wallet = deploy_wallet(chain, NETWORKS[-1].address)
-        hub = Hub(tmp_path, environment, session, deployment, chain, worker, wallet)
-        try:
-            eventually(lambda: _is_ready(session))
-            for group, network in enumerate(NETWORKS, start=1):
-                signer = wallet if network is NETWORKS[-1] else network.address
-                hub.admit(network.address, signer, group, network.name)
-            eventually(lambda: len(hub.get("/v1/nodes")["items"]) == len(NETWORKS))
-            yield hub
-        finally:
-            session.close()
-            for process in (hub.worker, server):
-                process.send_signal(signal.SIGTERM)
-            codes = [process.wait(20) for process in (hub.worker, server)]
-        # uvicorn shuts down gracefully and then re-raises the signal.
-        assert codes == [0, -signal.SIGTERM]
+    with (
+        running_anvil(tmp_path / "anvil.log", "--block-time", "0.25") as chain,
+        running_hub(tmp_path, chain) as hub,
+    ):
+        yield hub
+
+
+@contextmanager
+def running_hub(tmp_path, chain):
+    port = reserve_port()
+    environment = os.environ | {"COLLEGIUM_CONFIG": str(tmp_path / "hub.toml")}
+    settings = {"mode": "development", "port": port, "relayer_key_file": "relayer"}
+    write_key(tmp_path / "relayer", chain)
+    run_command(
+        environment,
+        *("hub", "init", f"--public-url=http://127.0.0.1:{port}", f"--rpc-url={chain.rpc_url}"),
+        *(f"--set={name}={value}" for name, value in settings.items()),
+        *(f"--member={member}" for member in MEMBERS),
+        *(f"--threshold={THRESHOLD}", "--min-phase-s=1"),
+    )
+    # This test coordinates the rounds itself.
+    written = (tmp_path / "hub.toml").read_text()
+    (tmp_path / "hub.toml").write_text(written.replace("\nflower_home =", "\n#flower_home ="))
+    server = start(environment, tmp_path, "api")
+    worker = start(environment, tmp_path, "worker")
+    token = (tmp_path / "tokens" / "admin").read_text().strip()
+    deployment = Deployment.parse((tmp_path / "deployment.json").read_bytes())
+    session = httpx.Client(
+        base_url=f"http://127.0.0.1:{port}", headers={"Authorization": f"Bearer {token}"}, timeout=30
+    )
+    wallet = deploy_wallet(chain, NETWORKS[-1].address)
+    hub = Hub(tmp_path, environment, session, deployment, chain, worker, wallet)
+    try:
+        eventually(lambda: _is_ready(session))
+        for group, network in enumerate(NETWORKS, start=1):
+            signer = wallet if network is NETWORKS[-1] else network.address
+            hub.admit(network.address, signer, group, network.name)
+        eventually(lambda: len(hub.get("/v1/nodes")["items"]) == len(NETWORKS))
+        yield hub
+    finally:
+        session.close()
+        for process in (hub.worker, server):
+            process.send_signal(signal.SIGTERM)
+        codes = [process.wait(20) for process in (hub.worker, server)]
+    # uvicorn shuts down gracefully and then re-raises the signal.
+    assert codes == [0, -signal.SIGTERM]
 
 
 def _is_ready(session: httpx.Client) -> bool:
@@ -235,7 +244,8 @@ def refused_wallets(hub: Hub, task: int, terms_digest: str) -> list[str]:
     return responses
 
 
-def test_a_task_of_two_rounds(hub: Hub, tmp_path: Path) -> None:
+def start_task(hub, tmp_path):
+    """Create a task that every network approves, and return its number and the digest of its terms."""
     spec = task_spec()
     (tmp_path / "task.json").write_bytes(spec.canonical_bytes())
     (tmp_path / "adapter.safetensors").write_bytes(INITIAL_ADAPTER)
@@ -251,6 +261,11 @@ def test_a_task_of_two_rounds(hub: Hub, tmp_path: Path) -> None:
     for network in NETWORKS:
         body = network.approval(hub.deployment, task, terms_digest, int(time.time()) + 600)
         hub.post(f"/v1/tasks/{task}/approvals", body)
+    return task, terms_digest
+
+
+def test_a_task_of_two_rounds(hub: Hub, tmp_path: Path) -> None:
+    task, terms_digest = start_task(hub, tmp_path)
     assert refused_wallets(hub, task, terms_digest) == ["bad_signature"] * len(HOSTILE)
     first = play_round(hub, task, 1)
     # A block that Anvil mines during a reorganisation leaves a gap in its chain.
