@@ -1,5 +1,6 @@
 """Backup and upgrade of a node's installation. Each step runs as the user who owns the files."""
 
+import math
 import shutil
 from pathlib import Path
 
@@ -8,6 +9,7 @@ from collegium.common.machine.backup_archive import BackupOutput, open_backup, r
 from collegium.common.machine.commands import DECISIONS_FOLDER, chown_subfolder, run_as_owner
 from collegium.common.machine.errors import MachineStateError
 from collegium.common.machine.maintenance import InstallationMaintenance, add_operator_files
+from collegium.common.system.api_settings import API_FOLDER
 from collegium.common.system.privileges import find_owner
 from collegium.common.system.settings_file import update_setting
 from contracts.protocol.deployment import find_earlier_version
@@ -29,6 +31,9 @@ from tier_local.nvflare.provisioning.invites import read_invites, revoke_invite
 from tier_local.nvflare.provisioning.kit import CONFIG_FOLDERS, Kit
 from tier_local.nvflare.provisioning.members import edit_members
 from tier_local.nvflare.runners.participant import upgrade_kit
+
+MODELS_FOLDER = Path(API_FOLDER, "models")
+"""Has a subfolder for each task whose model was fetched, named by the task's number."""
 
 _RESTORE_NOTICE = (
     "The server will accept the hospitals and keys of that time. Before you start the node, check "
@@ -86,8 +91,14 @@ def _write_backup(config: NodeConfig, server_files: dict[Path, bytes], out: Back
     with open_backup(out, "node", config.file) as backup:
         add_operator_files(backup, home, config.api)
         backup.add_files(config.key_file, config.flower_key_file, *home.glob("*.key"))
-        backup.add_files(config.deployment_file, config.ca_file, config.hub_ca_file)
+        archives = list(home.glob("contracts-*"))
+        awaits_contracts = archives and not config.deployment_file.exists()
+        backup.add_files(
+            None if awaits_contracts else config.deployment_file, config.ca_file, config.hub_ca_file
+        )
         backup.add_entries(home, ENROLMENT_FILE)
+        for archive in archives:
+            backup.add_entries(archive, *_list_retired_records(archive))
         for path in (*list_database_files(config), get_members_folder(config)):
             backup.add_entries(path.parent, path.name)
         if network.admin_kit is not None:
@@ -100,6 +111,12 @@ def _write_backup(config: NodeConfig, server_files: dict[Path, bytes], out: Back
         for path, data in server_files.items():
             backup.add_bytes(path, data)
     return notices
+
+
+def _list_retired_records(archive: Path) -> list[str]:
+    """Return the retired contracts' deployment, decisions and databases, but no models or caches."""
+    found = (*archive.glob("*.json"), archive / DECISIONS_FOLDER, *archive.glob("**/*.sqlite"))
+    return [str(path.relative_to(archive)) for path in found]
 
 
 def _upgrade_node(config: NodeConfig) -> tuple[str | None, int | None]:
@@ -115,7 +132,21 @@ def _upgrade_node(config: NodeConfig) -> tuple[str | None, int | None]:
         version := find_earlier_version(config.deployment_file.read_bytes())
     ):
         _retire_contracts(config, config.file.with_name(f"contracts-{version}"))
+    _archive_earlier_models(config)
     return read_server_address(network)
+
+
+def _archive_earlier_models(config: NodeConfig) -> None:
+    """Archive the models from before the present contracts, whose tasks have the same numbers."""
+    home, deployment = config.file.parent, config.deployment_file
+    if (archive := max(home.glob("contracts-*"), default=None)) is None:
+        return
+    joined_unix_s = deployment.stat().st_mtime if deployment.exists() else math.inf
+    for folder in (home / MODELS_FOLDER).glob("*"):
+        adapter, target = folder / "adapter.safetensors", archive / MODELS_FOLDER / folder.name
+        if adapter.exists() and adapter.stat().st_mtime < joined_unix_s and not target.exists():
+            target.parent.mkdir(parents=True, exist_ok=True)
+            shutil.move(folder, target)
 
 
 def _retire_contracts(config: NodeConfig, archive: Path) -> None:

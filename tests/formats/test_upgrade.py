@@ -119,6 +119,7 @@ def test_hub(release: str, tmp_path: Path) -> None:
 def test_a_node_archives_earlier_contracts(release: str, tmp_path: Path) -> None:
     home, facts = load(release, "node", tmp_path)
     (decisions := Decisions(home / "node.toml")).write(1, "refused")
+    model = write_model(home, 1)
     for _ in range(2):
         run("node", "upgrade", "--config", home)
     config, (archive,) = NodeConfig.load(home / "node.toml"), home.glob("contracts-*")
@@ -126,7 +127,24 @@ def test_a_node_archives_earlier_contracts(release: str, tmp_path: Path) -> None
     assert len(execute(archive / "state/signed.sqlite", "SELECT * FROM signed")) == len(facts["signed"])
     # The new contracts will have a task 1 too.
     assert decisions.read(1) is None
-    assert not any(map(Path.exists, (config.deployment_file, *list_database_files(config))))
+    assert not any(map(Path.exists, (config.deployment_file, *list_database_files(config), model)))
+    assert (archive / model.relative_to(home)).exists()
+
+
+def write_model(home, task):
+    (file := home / f"api/models/{task}/adapter.safetensors").parent.mkdir(parents=True)
+    file.write_bytes(b"model")
+    return file
+
+
+def test_a_node_archives_only_the_models_that_an_earlier_retirement_left(tmp_path):
+    home, _ = load("0.3.0", "node", tmp_path)
+    (home / "contracts-4").mkdir()
+    old, new = write_model(home, 1), write_model(home, 2)
+    os.utime(old, (1, 1))
+    run("node", "upgrade", "--config", home)
+    assert (old.exists(), new.exists()) == (False, True)
+    assert (home / "contracts-4" / old.relative_to(home)).exists()
 
 
 @pytest.mark.parametrize("release", WITH_THESE_CONTRACTS)

@@ -20,13 +20,13 @@ from collegium.common.machine.operations.declaration import (
     LocalOnly,
     Operation,
 )
-from collegium.common.system.api_settings import API_FOLDER
 from collegium.common.system.files import atomic_writer
 from collegium.common.system.privileges import create_folders, require_root_only, switch_to_owner
 from contracts.api.base import StrictInteger
 from contracts.api.withdrawals import WithdrawalResponse
 from contracts.audit.hash_chain import MAX_SAFE_INTEGER
 from contracts.validation.results import VALIDATION_FILE, Validation
+from deploy.node.maintenance import MODELS_FOLDER
 from deploy.node.node import NodeInstallation
 from deploy.node.operations.inputs import SafeTaskNumber, TaskId
 from tier_global.node import withdrawal
@@ -52,7 +52,7 @@ class FetchedModel(BaseModel):
 
 
 def _get_model_folder(settings_file: Path, task: int) -> Path:
-    return settings_file.resolve().with_name(API_FOLDER) / "models" / str(task)
+    return settings_file.resolve().parent / MODELS_FOLDER / str(task)
 
 
 def _fetch(config: NodeConfig, task: int, progress: Callable[[str], None]) -> FetchedModel:
