@@ -19,7 +19,7 @@ from collegium.verify.artifact_source import open_source
 from collegium.verify.command import no_verdict_on_error, read_token, time_limit
 from collegium.verify.discovery import find_deployment
 from collegium.verify.errors import VerificationInputError
-from collegium.verify.evidence import verify_bundle, verify_bundle_offline
+from collegium.verify.evidence import require_present_contracts, verify_bundle, verify_bundle_offline
 from collegium.verify.rendering import print_log_line, print_verdict
 from collegium.verify.signers import parse_signers
 from collegium.verify.verdict import Verdict
@@ -120,6 +120,8 @@ def verify(
         if anchored_by and (bundle is None or not all(map(is_address, anchored_by))):
             raise VerificationInputError("--anchored-by takes an address, and needs --bundle")
         with time_limit(timeout_s):
+            if bundle is not None:
+                require_present_contracts(bundle)
             token = read_token(token_file) if token_file else None
             source = open_source(artifacts, token=token) if artifacts and bundle is None else None
             known = parse_signers(read_text(signers)) if signers else None

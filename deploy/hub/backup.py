@@ -8,6 +8,7 @@ from pathlib import Path
 from collegium.common.cli.output import bad_input
 from collegium.common.machine.backup_archive import BackupRequest, BackupWriter, open_backup
 from collegium.common.machine.encryption import read_chunks
+from collegium.common.system.files import PARTIAL_PREFIX
 from collegium.common.system.privileges import Account, acting_as, require_root_only
 from collegium.common.web.errors import NotFoundError
 from deploy.hub import steps
@@ -25,7 +26,7 @@ from orchestrator.composition import open_artifacts
 from orchestrator.settings import Settings
 
 REVISION_ENTRY, DEPLOYMENT_ENTRY, CHAIN_ENTRY = "revision", "deployment.json", "chain.jsonl"
-KEYS_PREFIX, ARTIFACTS_PREFIX = "keys/", "artifacts/"
+KEYS_PREFIX, ARTIFACTS_PREFIX, RETIRED_PREFIX = "keys/", "artifacts/", "retired/"
 _FAR_FUTURE_UNIX_S = 1 << 40
 
 
@@ -38,7 +39,7 @@ def back_up_hub(
         settings: The hub's settings.
         config: The path of hub.toml.
         request: The file to create.
-        with_artifacts: False leaves the artifacts out.
+        with_artifacts: False leaves out the artifacts, and the archive of retired contracts.
 
     Returns:
         The digests of the artifacts that were left out because their bytes do not match.
@@ -62,7 +63,20 @@ def back_up_hub(
             backup.add_data(CHAIN_ENTRY, [journal])
         for name, key in _read_keys(settings, config).items():
             backup.add_data(KEYS_PREFIX + name, [key])
-        return _add_artifacts(backup, settings) if with_artifacts else []
+        if not with_artifacts:
+            return []
+        _add_retired_tasks(backup, settings)
+        return _add_artifacts(backup, settings)
+
+
+def _add_retired_tasks(backup: BackupWriter, settings: Settings) -> None:
+    for file in sorted(settings.state_folder.glob("contracts-*/**/*")):
+        require_root_only(file)
+        if file.is_file() and not file.name.startswith(PARTIAL_PREFIX):
+            with file.open("rb") as opened:
+                backup.add_data(
+                    f"{RETIRED_PREFIX}{file.relative_to(settings.state_folder)}", read_chunks(opened)
+                )
 
 
 def _read_keys(settings: Settings, config: Path) -> dict[str, bytes]:

@@ -12,6 +12,7 @@ from collegium.common.system.settings_file import upgrade_settings
 from contracts.protocol.deployment import OtherContractVersionError
 from contracts.versions import HUB_SETTINGS
 from deploy.hub.backup import back_up_hub
+from deploy.hub.backup_folders import read_backup_folders
 from deploy.hub.components import Component
 from deploy.hub.restore import restore
 from deploy.hub.settings_file import SYSTEM_STATE_FOLDER, choose_settings_file, require_settings_file
@@ -21,6 +22,11 @@ from deploy.hub.upgrade import upgrade
 from orchestrator.cli.server import audit_local_operation, load_hub_settings, use_config
 from orchestrator.cli.system_users import find_service_user
 from orchestrator.common.settings_file import DEFAULT_FILE
+
+_DEPLOY_NEXT = (
+    "The hub cannot start before it has new contracts.",
+    "Next: deploy them with `collegium hub init --member ADDRESS --threshold N`.",
+)
 
 
 class HubMaintenance:
@@ -55,6 +61,7 @@ class HubMaintenance:
         config: Path | None,
         user: str | None,
         may_replace: bool,
+        keys_folder: Path | None,
     ) -> Iterator[str]:
         """Restore a stopped hub, and bring it up to date with the chain."""
         if user is not None:
@@ -66,9 +73,19 @@ class HubMaintenance:
             state = SYSTEM_STATE_FOLDER if file == DEFAULT_FILE else file.parent
         # A hub's backup may not fit in memory.
         scratch = next(filter(os.path.isdir, (state, *state.parents)))
-        with read_backup(backup_file, identity_files, "hub", scratch) as backup:
+        if backup_file.is_dir():
+            opened = read_backup_folders(backup_file, keys_folder, identity_files, file, scratch)
+        elif keys_folder is None:
+            opened = read_backup(backup_file, identity_files, "hub", scratch)
+        else:
+            raise bad_input(f"{backup_file} holds the hub's keys: omit --keys", "bad_usage")
+        with opened as backup:
             yield from (f"created {line}" for line in restore(file, backup, may_replace=may_replace))
-        yield "Next: `collegium hub doctor`, start the hub, and issue new API tokens."
+        if load_hub_settings().deployment_file.exists():
+            yield "Next: `collegium hub doctor`, start the hub, and issue new API tokens."
+        else:
+            yield from _DEPLOY_NEXT
+            yield "Then: start the hub, issue new API tokens, and invite every network again."
 
     def upgrade(self, file: Path, request: BackupRequest | None) -> Iterator[str]:
         """Migrate the settings and the database, and regenerate the service files."""
@@ -87,8 +104,7 @@ class HubMaintenance:
         if settings.deployment_file.exists():
             yield f"Next: {restart}"
         else:
-            yield "The hub cannot start before it has new contracts."
-            yield "Next: deploy them with `collegium hub init --member ADDRESS --threshold N`."
+            yield from _DEPLOY_NEXT
             yield f"Then: {restart} Invite every network again."
 
 

@@ -5,6 +5,8 @@ resumes after the last anchored row, with an entry that records the gap.
 """
 
 import hashlib
+import json
+import re
 import shutil
 import tempfile
 from contextlib import ExitStack, closing
@@ -20,6 +22,7 @@ from collegium.common.cli.exit_codes import ExitCode
 from collegium.common.cli.output import CommandError, bad_input
 from collegium.common.machine.backup_archive import BackupReader
 from collegium.common.machine.encryption import read_chunks
+from collegium.common.system.files import atomic_writer
 from collegium.common.system.privileges import acting_as
 from collegium.common.system.settings_file import migrate_settings, read_values
 from collegium.common.system.text_file import decode_text
@@ -29,7 +32,7 @@ from collegium.verify.anchors import read_anchors
 from contracts.audit.integrity import RESTORE, Gap
 from contracts.audit.log import AuditRow
 from contracts.digests import Digest
-from contracts.protocol.deployment import Deployment, raise_for_other_version
+from contracts.protocol.deployment import Deployment, find_earlier_version, raise_for_other_version
 from contracts.versions import HUB_SETTINGS
 from deploy.hub import chain, steps
 from deploy.hub.backup import (
@@ -37,6 +40,7 @@ from deploy.hub.backup import (
     CHAIN_ENTRY,
     DEPLOYMENT_ENTRY,
     KEYS_PREFIX,
+    RETIRED_PREFIX,
     REVISION_ENTRY,
     list_key_files,
 )
@@ -46,6 +50,7 @@ from deploy.hub.doctor import is_worker_running
 from deploy.hub.folders import PUBLIC_MODE, install_file, make_folders, sqlite_file
 from deploy.hub.init import lock_hub
 from deploy.hub.ports import is_port_in_use
+from deploy.hub.retirement import get_archive_folder, list_open_tasks, retire_contracts
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.tables import AuditEpoch
 from orchestrator.chain.outbox.tables import IntentRow, TransactionRow
@@ -68,6 +73,8 @@ from orchestrator.migrations.revision import revisions
 from orchestrator.settings import Settings, build_settings
 from orchestrator.worker.indexer import Indexer
 
+_RETIRED_FILE = re.compile(r"contracts-\d+(/\w[\w.]*)+")
+
 
 def restore(config: Path, backup: BackupReader, *, may_replace: bool) -> steps.StatusLines:
     """Replace a stopped hub's database with a backup, restore artifacts and keys, and index the chain.
@@ -75,6 +82,8 @@ def restore(config: Path, backup: BackupReader, *, may_replace: bool) -> steps.S
     Revokes all API tokens, sessions, passkeys and open invites, and writes new admin and auditor
     tokens. Lost audit log rows are recorded as a gap. This is a generator: the work happens as it is
     iterated. If it is interrupted, the hub refuses to start until the restore is repeated.
+
+    Contracts of an earlier version are retired, as in an upgrade.
 
     Args:
         config: The path of hub.toml. It and the keys are taken from the backup only if they are missing.
@@ -95,7 +104,9 @@ def restore(config: Path, backup: BackupReader, *, may_replace: bool) -> steps.S
     settings = trust_ca_file(
         build_settings(read_values(config, Settings.model_fields, decode_text(text)), config)
     )
-    deployment = _require_compatible(settings, backup)
+    version = find_earlier_version(backup.read_data(DEPLOYMENT_ENTRY))
+    deployment = None if version else _parse_deployment(backup)
+    _require_compatible(settings, backup, version)
     has_chain = CHAIN_ENTRY in backup.list_data()
     with lock_hub(config), ExitStack() as stack:
         yield from steps.write_settings(config, text, settings)
@@ -107,7 +118,7 @@ def restore(config: Path, backup: BackupReader, *, may_replace: bool) -> steps.S
                 yield f"from the backup: {file}"
         with acting_as(find_service_user(settings)):
             relayer = chain.read_relayer_address(settings)
-        if not has_chain:
+        if deployment is not None and not has_chain:
             chain.require_contracts(settings.chain_rpc_url(), deployment)
         require_stopped(settings)
         if not (may_replace or restore_marker(settings).exists() or _is_empty(settings)):
@@ -115,19 +126,27 @@ def restore(config: Path, backup: BackupReader, *, may_replace: bool) -> steps.S
             raise CommandError(message, code="not_empty", exit_code=ExitCode.REFUSED)
         if has_chain:
             yield restore_chain(settings, backup.read_data(CHAIN_ENTRY))
+        if deployment is not None and has_chain:
             stack.enter_context(ensure_chain_runs(settings))
             chain.require_contracts(settings.chain_rpc_url(), deployment)
         yield from _load_artifacts(settings, backup)
+        yield from _load_retired_tasks(settings, backup)
 
-        dump_digest = _load_database(settings, backup, deployment)
+        dump_digest = _load_database(settings, backup)
+        if version:
+            if running := ", ".join(list_open_tasks(settings)):
+                yield f"an archive with the open task(s) {running}, which only the earlier release can finish"
+            yield from retire_contracts(settings, version)
         with acting_as(find_service_user(settings)):
             migrate(settings.database_url)
             report = _revoke_credentials(settings)
-            gap = _resume_audit_log(settings, dump_digest, relayer)
-            _catch_up(settings, deployment)
+            gap = _resume_audit_log(settings, deployment, dump_digest, relayer)
+            if deployment is not None:
+                _catch_up(settings, deployment)
             for role in ("admin", "auditor"):
                 (settings.token_folder / role).unlink(missing_ok=True)
-        yield "the database, brought up to date with the chain: networks dismissed on it stay locked out"
+        if deployment is not None:
+            yield "the database, brought up to date with the chain: networks dismissed on it stay locked out"
         yield from report
         if gap is not None:
             yield f"an audit log entry that records the gap: {gap.reason}"
@@ -162,13 +181,16 @@ def _is_empty(settings: Settings) -> bool:
     return not file.exists() if file is not None else steps.read_schema_revision(settings) is None
 
 
-def _require_compatible(settings: Settings, backup: BackupReader) -> Deployment:
-    """Return the backup's deployment if this version can restore it with these settings."""
+def _parse_deployment(backup: BackupReader) -> Deployment:
     try:
-        deployment = Deployment.model_validate_json(backup.read_data(DEPLOYMENT_ENTRY))
+        return Deployment.model_validate_json(backup.read_data(DEPLOYMENT_ENTRY))
     except ValidationError as error:
         raise_for_other_version(error)
         raise bad_input("the backup's deployment is invalid: use another backup", "invalid_backup") from None
+
+
+def _require_compatible(settings: Settings, backup: BackupReader, earlier_version: int | None) -> None:
+    """Raise ``CommandError`` unless this version can restore the backup with these settings."""
     # Not the manifest's version: the backup that a later release's `upgrade` makes must allow a rollback.
     if backup.read_data(REVISION_ENTRY).decode() not in revisions():
         raise bad_input(
@@ -176,11 +198,35 @@ def _require_compatible(settings: Settings, backup: BackupReader) -> Deployment:
         )
     if dump_file_name(settings) not in backup.list_data():
         raise bad_input("the backup is from a different kind of database than database_url", "other_hub")
-    if settings.deployment_file.exists() and settings.deployment() != deployment:
+    if settings.deployment_file.exists() and not _has_same_contracts(settings, backup):
         raise bad_input(
             f"the backup belongs to different contracts than {settings.deployment_file}", "other_hub"
         )
-    return deployment
+    archive = earlier_version and get_archive_folder(settings, earlier_version)
+    if archive and archive.exists() and not restore_marker(settings).exists():
+        raise bad_input(f"{archive} may be newer than the backup: move it away first", "not_empty")
+
+
+def _has_same_contracts(settings: Settings, backup: BackupReader) -> bool:
+    own, saved = settings.read_deployment_file(), backup.read_data(DEPLOYMENT_ENTRY)
+    if find_earlier_version(own) or find_earlier_version(saved):
+        return bool(json.loads(own) == json.loads(saved))
+    return settings.deployment() == _parse_deployment(backup)
+
+
+def _load_retired_tasks(settings: Settings, backup: BackupReader) -> steps.StatusLines:
+    """Copy the archives of earlier contracts, keeping any files that are already there."""
+    names = backup.list_data(RETIRED_PREFIX)
+    if not all(map(_RETIRED_FILE.fullmatch, names)):
+        raise bad_input("the backup's retired tasks are invalid: use another backup", "invalid_backup")
+    for name in names:
+        if not (file := settings.state_folder / name).exists():
+            (settings.state_folder / Path(name).parts[0]).mkdir(mode=0o700, exist_ok=True)
+            file.parent.mkdir(parents=True, exist_ok=True)
+            with backup.open_data(RETIRED_PREFIX + name) as entry, atomic_writer(file) as copy:
+                shutil.copyfileobj(entry, copy)
+    if names:
+        yield f"{len(names)} files of retired tasks in {settings.state_folder}"
 
 
 def _load_artifacts(settings: Settings, backup: BackupReader) -> steps.StatusLines:
@@ -194,7 +240,7 @@ def _load_artifacts(settings: Settings, backup: BackupReader) -> steps.StatusLin
     yield f"{len(digests)} artifacts in {settings.artifact_folder}"
 
 
-def _load_database(settings: Settings, backup: BackupReader, deployment: Deployment) -> str:
+def _load_database(settings: Settings, backup: BackupReader) -> str:
     """Mark the restore as started, replace the database, and return the digest of its dump."""
     # pg_restore needs a real file.
     with tempfile.TemporaryFile(dir=settings.state_folder) as dump:
@@ -204,7 +250,7 @@ def _load_database(settings: Settings, backup: BackupReader, deployment: Deploym
         digest = f"0x{hashlib.file_digest(dump, 'sha256').hexdigest()}"
         dump.seek(0)
         install_file(restore_marker(settings), b"", PUBLIC_MODE)
-        install_file(settings.deployment_file, deployment.to_json(), PUBLIC_MODE)
+        install_file(settings.deployment_file, backup.read_data(DEPLOYMENT_ENTRY), PUBLIC_MODE)
         restore_database(settings, dump)
     return digest
 
@@ -237,13 +283,15 @@ def _catch_up(settings: Settings, deployment: Deployment) -> None:
         Indexer(database, reader, SystemClock(), deployment.block, settings.confirmations).run_once()
 
 
-def _resume_audit_log(settings: Settings, dump_digest: str, relayer: str) -> Gap | None:
+def _resume_audit_log(
+    settings: Settings, deployment: Deployment | None, dump_digest: str, relayer: str
+) -> Gap | None:
     """Continue the audit log after its last on-chain anchor, and return the gap if rows were lost."""
     now_unix_s = SystemClock().now_unix_s()
     with closing(open_database(settings)) as database:
         with database.read() as unit:
             senders = {relayer, *unit.scalars(select(TransactionRow.sender).distinct())}
-        epochs = read_anchors(settings.chain_rpc_url(), settings.deployment(), sorted(senders))
+        epochs = read_anchors(settings.chain_rpc_url(), deployment, sorted(senders)) if deployment else []
         epoch = max(epochs, key=lambda each: each.last, default=None)
         with database.write() as unit:
             unit.execute(delete(Lease))

@@ -40,10 +40,14 @@ KEPT_TABLES = {
 _DEPLOYMENT_FILE = "deployment.json"
 
 
+def list_open_tasks(settings: Settings) -> list[str]:
+    """Return the numbers of the old contracts' tasks that have not ended."""
+    return [str(each["task"]) for each in _load_documents(settings, "task") if each["ended_unix_s"] is None]
+
+
 def require_ended_tasks(settings: Settings) -> None:
     """Raise `CommandError` if the old contracts have a task that has not ended."""
-    tasks = _load_documents(settings, "task")
-    if running := ", ".join(str(each["task"]) for each in tasks if each["ended_unix_s"] is None):
+    if running := ", ".join(list_open_tasks(settings)):
         raise bad_input(
             f"this release needs new contracts, but task(s) {running} of the old ones have not ended: "
             "finish or cancel them with the earlier release",
@@ -61,16 +65,21 @@ def awaits_new_contracts(settings: Settings) -> bool:
     return not _load_documents(settings, "council")
 
 
+def get_archive_folder(settings: Settings, version: int) -> Path:
+    """Return the folder with the tasks and artifacts of the contracts of an earlier version."""
+    return settings.state_folder / f"contracts-{version}"
+
+
 def retire_contracts(settings: Settings, version: int) -> steps.StatusLines:
     """Archive a stopped hub's state, migrate its database, and remove what belongs to the old contracts.
 
     Safe to repeat after an interruption, because the deployment file is removed last.
     """
-    archive = settings.state_folder / f"contracts-{version}"
+    archive = get_archive_folder(settings, version)
     # Until the migration, the earlier release may have run again since an earlier attempt.
     if steps.read_schema_revision(settings) != revisions()[-1] or not (archive / _DEPLOYMENT_FILE).exists():
         yield from _write_archive(settings, archive)
-    yield f"the archive of the old contracts' tasks and artifacts, which no backup includes: {archive}"
+    yield f"the archive of the old contracts' tasks and artifacts: {archive}"
     yield f"the database's tables, revision {steps.migrate_database(settings)}"
     with (
         acting_as(find_service_user(settings)),

@@ -157,12 +157,6 @@ def test_restore_does_not_revive_revoked_credentials(anvil: Anvil, tmp_path: Pat
     hub.run("admin", "dashboard-link", "--user", "Ada")
 
 
-def test_a_backup_folder_of_the_first_release_is_refused(anvil: Anvil, tmp_path: Path) -> None:
-    (tmp_path / "backup.json.age").touch()
-    code, response = HubFolder(tmp_path / "hub", anvil).invoke(*restoring(tmp_path), tmp_path)
-    assert (code, response["error"]["code"]) == (2, "incompatible_version")
-
-
 def _die(*_: object) -> None:
     raise Killed
 

@@ -1,4 +1,4 @@
-"""Rewrites the fingerprints and saved states of the package's version: `python -m tests.formats.save`."""
+"""Rewrites the fingerprints, states and archives of the package's version: `python -m tests.formats.save`."""
 
 import json
 import os
@@ -22,6 +22,7 @@ from tests.chain.anvil import Anvil
 from tests.chain.consortium import MEMBERS
 from tests.chain.hub_folder import COUNCIL, HubFolder
 from tests.formats import saved_states
+from tests.formats.archives import save_archives
 from tests.formats.schemas import FINGERPRINTS_FILE, STATES, compute_fingerprints
 from tests.support.kind_data import make_table
 from tests.support.kind_tasks import DraftedTask, Site
@@ -111,6 +112,7 @@ def main() -> None:
             (out / file).write_text(json.dumps(content, indent=2) + "\n")
         shutil.rmtree(STATES / collegium.__version__, ignore_errors=True)
         shutil.copytree(out, STATES / collegium.__version__)
+        save_archives(Path(name))
 
 
 if __name__ == "__main__":

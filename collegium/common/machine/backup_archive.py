@@ -157,13 +157,22 @@ class BackupReader:
 @contextmanager
 def open_backup(out: BackupOutput, role: MachineRole, file: Path) -> Iterator[BackupWriter]:
     """Start a backup with a machine's settings ``file``; the block adds the rest, and must not fork."""
-    home = file.parent
     manifest = BackupManifest(
-        machine=role, folder=home, version=collegium.__version__, created_unix_s=int(time.time())
+        machine=role, folder=file.parent, version=collegium.__version__, created_unix_s=int(time.time())
     )
-    with open_encrypted(out.file, out.recipients) as pipe, ZipFile(pipe, "w", ZIP_DEFLATED) as archive:
-        backup = BackupWriter(archive, home)
-        backup.add_bytes(home / f"{role}.toml", file.read_bytes())
+    with (
+        open_encrypted(out.file, out.recipients) as pipe,
+        write_archive(pipe, manifest, file.read_bytes()) as backup,
+    ):
+        yield backup
+
+
+@contextmanager
+def write_archive(file: IO[bytes], manifest: BackupManifest, settings: bytes) -> Iterator[BackupWriter]:
+    """Write a backup without encrypting it; the block adds all but the manifest and the settings."""
+    with ZipFile(file, "w", ZIP_DEFLATED) as archive:
+        backup = BackupWriter(archive, manifest.folder)
+        backup.add_bytes(manifest.folder / f"{manifest.machine}.toml", settings)
         yield backup
         archive.writestr(_MANIFEST_FILE, manifest.model_dump_json())
 
@@ -183,9 +192,6 @@ def read_backup(
     Raises:
         CommandError: No identity fits, or the file is not an intact backup of this role.
     """
-    if (file / f"{_MANIFEST_FILE}.age").exists():
-        message = f"{file} is a hub's backup from Collegium 0.2.0: restore it with that version, then upgrade"
-        raise bad_input(message, "incompatible_version")
     with BytesIO() if scratch is None else tempfile.TemporaryFile(dir=scratch) as decrypted:
         decrypt(file, decrypted.write, read_identities(identity_files))
         try:

@@ -72,11 +72,14 @@ class InstallationMaintenance:
         config: Path | None,
         user: str | None,
         may_replace: bool,
+        keys_folder: Path | None,
     ) -> Iterator[str]:
         """Restore a backup into an empty folder, and yield what the operator must be told."""
         if may_replace:
             # A hospital would get back its spent budget, and a node would forget what it has signed.
             raise bad_input(f"a {self.machine}'s state is never replaced: restore into an empty folder")
+        if keys_folder is not None:
+            raise bad_input(f"a {self.machine}'s backup holds its keys: omit --keys", "bad_usage")
         file = self._choose_settings_file(config)
         home = file.parent
         with read_backup(backup_file, identity_files, self.machine) as backup:

@@ -64,6 +64,7 @@ class RoleMaintenance(Protocol):
         config: Path | None,
         user: str | None,
         may_replace: bool,
+        keys_folder: Path | None,
     ) -> Iterable[str]:
         """Restore a backup, given the values of the command's options."""
 
@@ -124,10 +125,16 @@ def build_maintenance_app(
             bool,
             typer.Option("--replace", help="Overwrite a database that is not empty.", hidden=role != "hub"),
         ] = False,
+        keys: Annotated[
+            Path | None,
+            typer.Option(
+                help="For a backup of 0.2.0: the folder from its `--keys-out`.", hidden=role != "hub"
+            ),
+        ] = None,
         config: ConfigOption = None,
     ) -> CommandResult:
         """Set up a machine from a backup, instead of `init`. Repeat the command if it is interrupted."""
-        notices = _report(load().restore(file.absolute(), identity or (), config, user, replace))
+        notices = _report(load().restore(file.absolute(), identity or (), config, user, replace, keys))
         return CommandResult({"notices": notices}, f"The {role} is restored.")
 
     @app.result_command("upgrade")
