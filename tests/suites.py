@@ -179,7 +179,7 @@ SUITES: Mapping[str, Sequence[Batch]] = {
         Batch(("examples",), 14, ("examples",), shares_fixtures=False),
         Batch(
             ("compatibility/test_ethereumjs.py",),
-            11,
+            4,
             ("collegium/common/chain", "orchestrator/chain"),
             processes=1,
             prerequisites=("tests/compatibility/ethereumjs/node_modules/.ready",),

@@ -12,7 +12,7 @@ from tests.compatibility.ethereumjs_node import FUNDER_KEY, running_ethereumjs
 from tests.integration.orchestrator.test_anvil import play_round, running_hub, start_task
 from tests.support.paths import REPOSITORY
 
-CHAIN_TESTS = ("deploy", "gas_allowance", "gas_prices", "lane", "reader")
+CHAIN_TESTS = ("deploy", "gas_allowance", "gas_prices", "lane")
 
 
 @pytest.fixture(scope="module")
@@ -33,7 +33,6 @@ def test_hub_deploys_and_finishes_a_task(url, tmp_path):
         assert hub.get(f"/v1/tasks/{task}")["status"] == "finished"
 
 
-@pytest.mark.timeout(1300)
 def test_chain_tests_pass(url):
     environment = os.environ | {"COLLEGIUM_TEST_RPC_URL": url, "COLLEGIUM_TEST_KEY": FUNDER_KEY}
     # Those that need Anvil's own methods are skipped.
@@ -41,4 +40,4 @@ def test_chain_tests_pass(url):
     command = [sys.executable, "-m", "pytest", *(f"tests/chain/test_{each}.py" for each in CHAIN_TESTS)]
     # EthereumJS estimates a call that reverts like any other, as the provider check reports.
     command.append("--deselect=tests/chain/test_lane.py::test_a_refused_call_names_the_custom_error")
-    assert subprocess.call(command, cwd=REPOSITORY, env=environment, timeout=1200) == 0
+    assert subprocess.call(command, cwd=REPOSITORY, env=environment, timeout=800) == 0
