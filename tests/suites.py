@@ -177,18 +177,15 @@ SUITES: Mapping[str, Sequence[Batch]] = {
         ),
         Batch(("browser",), 6, ("orchestrator/dashboard", "tier_local/hospital/static")),
         Batch(("examples",), 14, ("examples",), shares_fixtures=False),
+        # The tests on EthereumJS mostly wait for its blocks, beside the others.
         Batch(
-            ("compatibility/test_ethereumjs.py",),
-            4,
-            ("collegium/common/chain", "orchestrator/chain"),
-            processes=1,
-            prerequisites=("tests/compatibility/ethereumjs/node_modules/.ready",),
-        ),
-        Batch(
-            ("compatibility",),
+            ("compatibility/test_ethereumjs.py", "compatibility"),
             5,
-            ("contracts/evm/src", "collegium/common/chain"),
-            prerequisites=("tests/compatibility/hardhat/node_modules/.ready",),
+            ("contracts/evm/src", "collegium/common/chain", "orchestrator/chain"),
+            processes=3,
+            prerequisites=tuple(
+                f"tests/compatibility/{client}/node_modules/.ready" for client in ("ethereumjs", "hardhat")
+            ),
         ),
     ],
     "training": [
