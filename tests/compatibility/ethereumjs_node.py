@@ -66,7 +66,7 @@ def running_ethereumjs(folder):
     genesis = folder / "genesis.json"
     genesis.write_text(json.dumps(_GENESIS | {"timestamp": hex(int(time.time()))}))
     command = [
-        *("node", PROGRAM, f"--gethGenesis={genesis}", f"--dataDir={folder}", "--logFile=false"),
+        *("node", PROGRAM, f"--gethGenesis={genesis}", f"--dataDir={folder}"),
         *("--sync=none", "--discDns=false", "--discV4=false", "--isSingleNode", "--saveReceipts"),
         *("--rpc", "--rpcAddr=127.0.0.1", f"--rpcPort={port}"),
         *(
@@ -79,7 +79,9 @@ def running_ethereumjs(folder):
     stop = threading.Event()
     with (
         log.open("w") as output,
-        subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output) as process,
+        subprocess.Popen(
+            command, cwd=folder, stdin=subprocess.DEVNULL, stdout=output, stderr=output
+        ) as process,
     ):
         client, engine = (Anvil(f"http://127.0.0.1:{each}", process.pid) for each in (port, engine_port))
 
