@@ -349,14 +349,15 @@ def _write(out: Path, file: GovernanceActionFile) -> CommandResult:
 @treasury_app.result_command("fund")
 def fund(
     task: TaskOption,
-    amount: Annotated[int, typer.Option(min=1, help="Amount in base units of the token.")],
+    amount: Annotated[int, typer.Option(min=1, help="The payer's total, in base units of the token.")],
     payer_context: PayerContext,
 ) -> CommandResult:
-    """Pay into a task's reward pool before its first round. Every run pays again."""
+    """Top up the payer's part of a task's reward pool before its first round. A repeat pays nothing."""
     with payer_context as payer:
-        payer.fund(task, amount)
+        paid = payer.fund(task, amount)
     return CommandResult(
-        {"task": task, "amount": str(amount)}, f"{payer.sender} paid {amount} for task {task}"
+        {"task": task, "amount": str(paid)},
+        f"{payer.sender} paid {paid} for task {task}; its part is at least {amount}",
     )
 
 

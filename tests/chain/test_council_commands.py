@@ -16,9 +16,19 @@ from contracts.api.council import GovernanceActionResponse
 from contracts.protocol.governance_actions import Admit, Cancel, CreateTask, SetMember, VoidRound, Waive
 from contracts.protocol.signatures import derive_address
 from contracts.protocol.terms import DAY_S, Terms, convert_nats
+from orchestrator.governance.council.payer import Payer
 from orchestrator.worker.retention import is_referenced
 from tests.chain.anvil import running_anvil
-from tests.chain.consortium import COUNCIL_KEYS, DEFAULT_TERMS, MEMBERS, PAYER_KEY, ChainConsortium, write_key
+from tests.chain.consortium import (
+    COUNCIL_KEYS,
+    DEFAULT_TERMS,
+    MEMBERS,
+    PAYER_KEY,
+    RELAYER,
+    RELAYER_KEY,
+    ChainConsortium,
+    write_key,
+)
 from tests.chain.hub_on_anvil import Hub, hub_on
 from tests.chain.scripted_nodes import INITIAL_ADAPTER, RoundScript, build_spec
 from tests.support.orchestrator_server import serving
@@ -191,7 +201,10 @@ def test_treasury_commands_work_without_a_hub(consortium: ChainConsortium) -> No
         3,
         "ERC20InsufficientBalance",
     )
-    run(f"council treasury fund --task 1 --amount {POOL} --payer-key-file payer")
+    for total, paid in ((POOL - 7, POOL - 7), (POOL - 7, 0), (POOL, 7), (1, 0)):
+        assert run(f"council treasury fund --task 1 --amount {total} --payer-key-file payer")[
+            "amount"
+        ] == str(paid)
     assert read("fundedOf", task) == POOL
     consortium.play_round(task, RoundScript(silent_voters=[silent]))
     assert settled() == ["book"]
@@ -204,6 +217,20 @@ def test_treasury_commands_work_without_a_hub(consortium: ChainConsortium) -> No
     assert (read("totalOwed"), settled()) == (0, [])
     Path("deployment.json").write_bytes(consortium.deployment.model_copy(update={"treasury": None}).to_json())
     assert_fails("council treasury fund --task 1 --amount 1 --payer-key-file payer", 3, "no Treasury")
+
+
+def test_fund_counts_a_payment_that_is_mined_meanwhile_but_not_that_of_others(consortium, monkeypatch):
+    task, allow = consortium.create_task(), Payer._allow
+    consortium.send_to_token("transfer", RELAYER, 5)
+    consortium.fund(task, 5, RELAYER_KEY)
+
+    def allow_after_an_earlier_run(payer, *arguments):
+        consortium.fund(task, POOL)
+        allow(payer, *arguments)
+
+    monkeypatch.setattr(Payer, "_allow", allow_after_an_earlier_run)
+    assert Payer(consortium.anvil.rpc_url, consortium.deployment, PAYER_KEY).fund(task, POOL) == 0
+    assert consortium.views.read(int, "Treasury", "fundedOf", task) == POOL + 5
 
 
 def test_a_round_is_voided_and_a_fine_waived_once(hub: Hub, consortium: ChainConsortium) -> None:

@@ -2,11 +2,13 @@
 
 from collections.abc import Iterator, Sequence
 
-from collegium.common.chain.bindings import ContractReader, encode_function
+from collegium.common.chain.bindings import ContractReader, LogDecoder, encode_function, encode_topics
 from collegium.common.chain.client import Rpc
+from collegium.common.chain.logs import iter_log_ranges
 from collegium.common.chain.sender import TransactionSender
 from collegium.common.chain.transactions import CallData
 from contracts.protocol.deployment import Deployment
+from contracts.protocol.events import Funded
 from contracts.protocol.governance_actions import GovernanceActionFile, InvalidGovernanceActionError
 from orchestrator.chain import ports as chain
 from orchestrator.chain.calls import encode_call, encode_deployment_call
@@ -49,15 +51,26 @@ class Payer(TransactionSender):
             )
         return self.send(chain.ExecuteAction(enough))
 
-    def fund(self, task: int, amount: int) -> None:
-        """Pay `amount` base units of the token into a task's reward pool."""
-        self._pay_in(amount, encode_deployment_call(self._deployment, "Treasury", "fund", task, amount))
+    def fund(self, task: int, total: int) -> int:
+        """Top up this account's part of a task's reward pool to `total`, and return the amount paid."""
+        if self._deployment.treasury is None:
+            raise chain.ContractRevertError("this deployment has no Treasury")
+        while (missing := total - self._sum_contributions(task)) > 0:
+            payment = encode_deployment_call(self._deployment, "Treasury", "fund", task, missing)
+            self._allow(missing, payment)
+            # Only now are the account's earlier transactions mined, such as that of an interrupted run.
+            if total - self._sum_contributions(task) == missing:
+                self.transact(payment)
+                return missing
+        return 0
 
     def deposit(self, task: int, node: str) -> int:
         """Top up a node's collateral for a task, and return the amount paid."""
         missing = max(0, self._amount("collateral") - self._amount("collateralOf", task, node))
         if missing:
-            self._pay_in(missing, encode_deployment_call(self._deployment, "Treasury", "deposit", task, node))
+            payment = encode_deployment_call(self._deployment, "Treasury", "deposit", task, node)
+            self._allow(missing, payment)
+            self.transact(payment)
         return missing
 
     def settle(self, task: int, funders: Sequence[str]) -> Iterator[tuple[chain.TreasuryCall, str | None]]:
@@ -95,8 +108,24 @@ class Payer(TransactionSender):
     def _amount(self, view: str, *arguments: object) -> int:
         return self.views.read(int, "Treasury", view, *arguments)
 
-    def _pay_in(self, amount: int, payment: CallData) -> None:
-        """Approve the treasury's ERC-20 allowance, then send the payment."""
+    def _sum_contributions(self, task: int) -> int:
+        """Return what this account has paid into a task's pool. Only the logs show that."""
+        if not (pool := self._amount("fundedOf", task)):
+            return 0
+        at, decoder = self._deployment, LogDecoder(self._deployment.addresses)
+        blocks = range(self._rpc.request_int("eth_blockNumber"), at.block - 1, -1)
+        topics, own = encode_topics("Treasury", "Funded", task=task), 0
+        for _, logs in iter_log_ranges(self._rpc, [at.addresses["Treasury"]], topics, blocks):
+            for event in map(decoder.decode, logs):
+                if isinstance(event, Funded):
+                    pool -= event.amount
+                    own += event.amount if event.funder == self.sender else 0
+            if not pool:
+                return own
+        raise chain.ChainError(f"the RPC endpoint's logs do not add up to the pool of task {task}; try again")
+
+    def _allow(self, amount: int, payment: CallData) -> None:
+        """Approve the treasury's ERC-20 allowance for a payment."""
         token = self.views.read(str, "Treasury", "token")
         allowed = ContractReader(self._rpc, {"TestToken": token}).read(
             int, "TestToken", "allowance", self.sender, payment.to
@@ -104,4 +133,3 @@ class Payer(TransactionSender):
         # Some tokens require an allowance to be reset to zero before it can be changed.
         for each in (0, amount) if allowed else (amount,):
             self.transact(CallData(token, encode_function("TestToken", "approve", payment.to, each)))
-        self.transact(payment)
