@@ -1,6 +1,7 @@
 """Options of the web application."""
 
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from orchestrator.identity.single_sign_on import RoleGrant
@@ -30,6 +31,7 @@ class AppOptions:
         hub_ca: Certificates (PEM) of the hub's private CA, which invites include.
         roles: Maps the identity provider's groups to roles.
         rpc_urls: The chain's endpoints, from which evidence bundles get their events.
+        data_folders: The hub is not ready while the disk of one of these is full.
     """
 
     public_url: str = "http://127.0.0.1:8080"
@@ -41,6 +43,7 @@ class AppOptions:
     hub_ca: str | None = None
     roles: dict[str, RoleGrant] = field(default_factory=dict)
     rpc_urls: tuple[str, ...] = field(default=(), repr=False)
+    data_folders: tuple[Path, ...] = ()
 
     @property
     def is_https(self) -> bool:

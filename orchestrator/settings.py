@@ -211,6 +211,7 @@ class Settings(BaseSettings):
             roles=roles,
             hub_ca=hub_ca,
             rpc_urls=() if self.rpc_url is None else self.chain_rpc_urls(),
+            data_folders=(self.state_folder, self.artifact_folder),
             node_gas_daily=self.node_gas_daily,
             artifact_daily_bytes=self.artifact_daily_bytes,
             artifact_retention_days=self.artifact_retention_days,

@@ -15,6 +15,7 @@ from collegium.common.machine.commands import validate_input
 from collegium.common.machine.errors import MachineStateError, UnknownItemError, translate_errors
 from collegium.common.machine.operations.commands import LocalCaller
 from collegium.common.machine.operations.declaration import Operation
+from collegium.common.system.checks import is_disk_full
 from collegium.common.system.settings_file import update_setting
 from collegium.common.system.setup import lock_setup_folder
 from contracts.api.lifecycle import TaskStatus, Wait
@@ -32,6 +33,7 @@ from tier_global.node.config import NodeConfig
 from tier_global.node.decisions import Decisions
 from tier_global.node.factory import (
     connect_chain,
+    list_checkpoints,
     load_inner_backend,
 )
 from tier_global.node.hub_link import (
@@ -59,7 +61,9 @@ from tier_local.runners.commands import collect_statistics
 _INVITE_POLL_S = 2.0
 _MAX_LIST_AGE_S = 60
 
-NodeProblem = Literal["too_few_hospitals", "server_unreachable", "not_running"]
+NodeProblem = Literal[
+    "too_few_hospitals", "server_unreachable", "not_running", "disk_full", "chain_rewritten"
+]
 
 
 class HospitalSummary(BaseModel):
@@ -132,6 +136,10 @@ class NodeInstallation:
         """Ask the network's server which hospitals are connected. Contacts neither hub nor chain."""
         network = Network.read(self.config.file)
         problems: list[NodeProblem] = [] if is_running(self.config) else ["not_running"]
+        if is_disk_full(filter(None, (self.config.state_folder, self.config.server_kit))):
+            problems.append("disk_full")
+        if any(each.is_lost for each in list_checkpoints(self.config)):
+            problems.append("chain_rewritten")
         certificate = greeting = expires_unix_s = ca_fingerprint = None
         keys: dict[str, str] = {}
         # Simulated hospitals run in the node's own processes.

@@ -94,6 +94,12 @@ class Decisions:
         """Forget the decision about a task, if there is one."""
         self._get_file(task).unlink(missing_ok=True)
 
+    def delete_after(self, task: int) -> None:
+        """Forget the decisions about all tasks with a higher number."""
+        for file in list(self._folder.glob("*.json")):
+            if (number := file.stem.partition("-")[0]).isdecimal() and int(number) > task:
+                file.unlink()
+
     @contextmanager
     def suspend(self, task: int) -> Iterator[None]:
         """Forget the decision about a task that the block signs, and restore it if the block fails."""

@@ -122,9 +122,15 @@ def load_inner_backend(config: NodeConfig) -> InnerBackend:
     return construct(config.file)
 
 
-def connect_chain(config: NodeConfig) -> JsonRpcChainView:
+def list_checkpoints(config: NodeConfig) -> list[ChainCheckpoint]:
+    """Return the checkpoints of the node and of its signer, which only they may move on."""
+    folders = dict.fromkeys((config.state_folder, _get_signature_log_file(config).parent))
+    return [ChainCheckpoint(folder / _CHECKPOINT_FILE, is_read_only=True) for folder in folders]
+
+
+def connect_chain(config: NodeConfig, *, has_checkpoint: bool = True) -> JsonRpcChainView:
     """Return a view of the contracts through the node's own endpoint. Raises as `read_deployment` does."""
-    checkpoint = ChainCheckpoint(config.state_folder / _CHECKPOINT_FILE, is_read_only=True)
+    checkpoint = list_checkpoints(config)[0] if has_checkpoint else None
     return JsonRpcChainView(resolve_rpc_endpoint(config), read_deployment(config), checkpoint=checkpoint)
 
 

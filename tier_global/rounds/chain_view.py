@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
@@ -34,23 +34,39 @@ class ChainCheckpoint:
     file: Path
     is_read_only: bool = False
 
+    @property
+    def is_lost(self) -> bool:
+        """Whether the latest check, by any process, found that the chain has lost the block."""
+        return self._marker.exists() and self.file.exists()
+
+    @property
+    def _marker(self) -> Path:
+        return self.file.with_suffix(".lost")
+
+    def reset(self) -> None:
+        """Accept whatever history the next check finds."""
+        self.file.unlink(missing_ok=True)
+        self._marker.unlink(missing_ok=True)
+
     def check(self, rpc: Rpc) -> None:
         """Raise ``ChainRewrittenError`` unless the chain still has the block; then move on to its head."""
         seen = self.file.read_text(errors="replace") if self.file.exists() else None
         head = _identify_block(rpc.head())
-        if head == seen:
-            return
-        if seen is not None:
+        if seen is not None and head != seen:
             if not re.fullmatch("[0-9]+ 0x[0-9a-f]{64}", seen):
                 raise ChainUnavailableError(f"{self.file} is damaged: delete it")
             number = int(seen.split()[0])
             block = rpc.request("eth_getBlockByNumber", hex(number), False)
             if block is None or _identify_block(block) != seen or int(head.split()[0]) <= number:
+                with suppress(OSError):
+                    self._marker.touch()
                 raise ChainRewrittenError(
                     f"the hub's chain was rewritten or restored from a backup: it has lost block {seen}. "
-                    f"Ask the council why; to accept the new history, delete {self.file}"
+                    "Ask the council why; to go on, run `collegium node revoke --accept-chain`"
                 )
-        if not self.is_read_only:
+        with suppress(OSError):
+            self._marker.unlink()
+        if head != seen and not self.is_read_only:
             atomic_write(self.file, head.encode())
 
 

@@ -14,7 +14,7 @@ import collegium
 from collegium.common.cli.output import bad_input
 from collegium.common.http.proxies import adopt_service_proxy, apply_proxy_settings
 from collegium.common.machine.errors import MachineStateError, UnknownItemError
-from collegium.common.system.checks import Check
+from collegium.common.system.checks import Check, is_disk_full
 from collegium.common.system.files import atomic_write, locked_folder, read_untrusted_file
 from collegium.common.system.privileges import become_owner
 from collegium.common.system.settings_file import find_settings
@@ -52,7 +52,9 @@ _PROVENANCE_FOLDER = "dataset-checks"
 _MAX_READ_BYTES = 1 << 20
 _Model = TypeVar("_Model", bound=BaseModel)
 
-HospitalProblem = Literal["not_connected", "not_running", "no_certificate", "paused", "invalid_policy"]
+HospitalProblem = Literal[
+    "not_connected", "not_running", "no_certificate", "paused", "invalid_policy", "disk_full"
+]
 
 
 class HospitalStatus(BaseModel):
@@ -124,6 +126,8 @@ class Hospital:
             policy = self.read_policy()
         except PolicyRefusalError:
             problems.append("invalid_policy")
+        if is_disk_full((settings.state_folder, settings.kit, self.file.parent)):
+            problems.append("disk_full")
         return HospitalStatus(
             name=settings.name,
             network=settings.network,

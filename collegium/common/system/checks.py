@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 
 RENEWAL_WINDOW_DAYS = 30
 """A certificate that expires within this many days should be renewed."""
+_FULL_DISK_BYTES = 64 << 20
 MIN_FREE_BYTES = 2 << 30
 _PROBE_TIMEOUT_S = 120
 _PRINT_INTERFACE = (
@@ -105,6 +106,11 @@ def check_loopback_sandbox() -> Check:
             "local proxy or DNS resolver: use Linux 6.7 or later, with Landlock",
         )
     return ok(name, "the sandbox reaches other machines only through its supervisor, and has no DNS")
+
+
+def is_disk_full(folders: Iterable[Path]) -> bool:
+    """Return whether one of the folders that exist has too little free space for any work."""
+    return any(shutil.disk_usage(each).free < _FULL_DISK_BYTES for each in folders if each.exists())
 
 
 def check_disk_space(folder: Path, extra_bytes: int = 0) -> Check:

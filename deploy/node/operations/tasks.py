@@ -28,6 +28,7 @@ from contracts.protocol.messages import Approval, Revocation
 from contracts.sanitize import sanitize_line
 from deploy.node.node import NetworkStatistics, NodeInstallation, NodeTask
 from deploy.node.operations.inputs import PAYER_KEY, MessageRelay, TaskId
+from deploy.node.restored_chain import AcceptedChain, accept_chain
 from tier_global.daemon.doctor import run_node_checks
 from tier_global.keys import SigningKey
 from tier_global.node.decisions import Decisions
@@ -234,6 +235,23 @@ def _leave(
 def revoke_all_tasks(node: NodeInstallation, relay: MessageRelay) -> Deferred[dict[str, list[int]]]:
     """Leave all unfinished tasks. This fails while the node is selected for an open round."""
     return Deferred(partial(_leave, node, relay))
+
+
+def _format_acceptance(result: AcceptedChain) -> str:
+    lines = ["the node follows the restored chain; restart it, and repeat any lost change of its keys"]
+    if tasks := ", ".join(map(str, result.left_tasks)):
+        lines.append(f"it revokes its approval of task(s) {tasks}; `collegium node approve` rejoins one")
+    if result.models is not None:
+        lines.append(f"the models that it had fetched are now in {result.models}")
+    return "\n".join(lines)
+
+
+@Operation(
+    route=None, command="revoke --accept-chain", audit="accept the restored chain", output=_format_acceptance
+)
+def accept_restored_chain(node: NodeInstallation) -> AcceptedChain:
+    """Go on after the hub's built-in chain has lost blocks. The node leaves all open tasks."""
+    return accept_chain(node.config)
 
 
 def _format_submission(result: dict[str, Any]) -> str:

@@ -7,6 +7,7 @@ import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import httpx
@@ -17,7 +18,9 @@ from contracts.aggregation.spec import TrimmedMean
 from contracts.digests import sha256_digest
 from orchestrator.artifacts.uploads import Uploads
 from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.database.lease import WorkerLease
 from orchestrator.events.feed import EventFeed
+from orchestrator.options import AppOptions
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import ARTIFACT_LIMIT_BYTES, DEPLOYMENT, DOMAIN, Rig
 from tests.support.orchestrator_rig import (
@@ -156,6 +159,23 @@ def test_readiness_names_what_is_missing(rig: Rig) -> None:
     rig.step()
     assert rig.anonymous.get("/readyz").json() == {"not_ready": [], "warnings": []}
     assert rig.anonymous.get("/healthz").json() == {"status": "ok"}
+
+
+def test_readiness_fails_without_a_worker_and_with_a_full_disk(rig, tmp_path, monkeypatch):
+    def list_causes():
+        response = rig.anonymous.get("/readyz")
+        assert (response.status_code == 503) == bool(response.json()["not_ready"])
+        return [word for word in ("worker", "disk") if word in str(response.json()["not_ready"])]
+
+    rig.step()
+    lease = WorkerLease(rig.database, rig.clock, "one", 30)
+    assert (lease.hold(), list_causes()) == (True, [])
+    rig.clock.unix_s += 100
+    assert list_causes() == ["worker"]
+    assert (lease.hold(), list_causes()) == (True, [])
+    monkeypatch.setitem(vars(rig.anonymous.app.state.services[AppOptions]), "data_folders", (tmp_path,))
+    monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=0))
+    assert list_causes() == ["disk"]
 
 
 # --- artifacts

@@ -8,6 +8,7 @@ const PROBLEMS = {
   no_certificate: "The site has no certificate from its network yet.",
   paused: "The site is paused, and refuses all work.",
   invalid_policy: "The site's policy is invalid.",
+  disk_full: "The disk is full, so the site cannot work.",
   low_disk: "The disk is almost full.",
   low_memory: "The memory is almost used up.",
   gpu_unknown: "The GPU does not respond to nvidia-smi.",

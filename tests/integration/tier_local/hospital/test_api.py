@@ -167,6 +167,7 @@ def test_status_and_metrics_cover_the_resources(
         for name in ("disk", "gpu0", "memory")
     }
     assert (free["disk"], free["gpu0"], free["memory"]) == (1000, 1 << 30, 1000)
+    assert "disk_full" in client.get("/readyz").json()["problems"]
     assert "clock" not in TestClient(client.app).get("/readyz").text
 
     smi.unlink()
