@@ -3,7 +3,7 @@
 from collegium.common.system.patching import require_version
 from tier_global.errors import SetupError
 
-SUPPORTED_FLOWER_VERSION = "1.41.0"
+SUPPORTED_FLOWER_VERSION = "1.42.0"
 """Must equal the pins in ``pyproject.toml`` and ``constraints.txt``."""
 
 

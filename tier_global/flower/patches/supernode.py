@@ -122,7 +122,7 @@ def _enable_long_polling(polls: LongPolls) -> None:
         return app
 
     patch_uvicorn(polls)
-    patch(runtime_api, "create_app", "df371c8c1eaf").replace(create_long_polling_app)
+    patch(runtime_api, "create_app", "acaf129a2746").replace(create_long_polling_app)
 
 
 def _handle_runs_concurrently(wake_handler: Callable[[], None]) -> None:

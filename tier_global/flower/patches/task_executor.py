@@ -138,7 +138,7 @@ class TaskHandler:
     """Idle timeout of a worker. With 0, each task has a process of its own."""
 
 
-@stands_in_for("flwr.supercore.superexec.run_superexec", "6b4855d76940")
+@stands_in_for("flwr.supercore.superexec.run_superexec", "51cb82facb91")
 def run_tasks(
     api: FlowerApi, handler: TaskHandler, should_continue: Callable[[], bool] = lambda: True
 ) -> None:

@@ -23,7 +23,7 @@ license = "Apache-2.0"
 
 [tool.flwr.app]
 publisher = "tests"
-flwr-version-target = "1.41.0"
+flwr-version-target = "1.42.0"
 
 [tool.flwr.app.components]
 serverapp = "round_of_nothing:server"

@@ -142,7 +142,7 @@ CLIENT_APP = {
         def build(): return nn.Sequential(nn.Flatten(), nn.Linear(64, 12))
     """,
     "pyproject.toml": """
-        project.dependencies = ["flwr[simulation]==1.41.0", "pillow", "torch==2.8.0"]
+        project.dependencies = ["flwr[simulation]==1.42.0", "pillow", "torch==2.8.0"]
         tool.flwr.app.config = {local-epochs = 5, learning-rate = 0.1}
     """,
 }
