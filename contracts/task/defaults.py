@@ -19,7 +19,7 @@ from contracts.task.privacy import (
     fit_delta,
 )
 from contracts.task.tags import Tags, get_tags
-from contracts.task.training import can_average_shares
+from contracts.task.training import INTERCEPT_KINDS, can_average_shares
 
 DraftSettings = Mapping[str, Any]
 """The keys of a draft, as parsed TOML."""
@@ -120,6 +120,9 @@ def recommend_settings(given: DraftSettings, hospital_size: int) -> dict[str, An
             settings = merge_settings(settings, _recommend_for_private_scratch(given))
     else:
         settings["training"]["inner_rounds"] = fit_inner_rounds(given, settings["training"]["inner_rounds"])
+    if get_setting(given, "data.kind") in INTERCEPT_KINDS:
+        is_linear = get_setting(given, "data.options.hidden_sizes") == []
+        settings["training"]["pools_intercepts"] = is_linear or None
     if get_setting(given, "data.labels"):
         settings = merge_settings(settings, _recommend_for_labels(given))
         settings["tolerance"] = _recommend_tolerance(merge_settings(settings, given), hospital_size)

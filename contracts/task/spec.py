@@ -36,7 +36,7 @@ from contracts.task.compression import Compression, NoCompression
 from contracts.task.data import Data, ExampleRecord, get_label_shares, get_strata, is_builtin_kind
 from contracts.task.privacy import SPARE_ROUNDS, VOTE_JOBS, DifferentialPrivacy
 from contracts.task.probes import NO_SCORES_NOTICE, Probes
-from contracts.task.training import BUILTIN_TRAINER, Training, can_average_shares
+from contracts.task.training import BUILTIN_TRAINER, INTERCEPT_KINDS, Training, can_average_shares
 from contracts.versions import SCHEMA_KEY, TASK_SPEC, FormatError
 
 MAX_SPEC_BYTES = 1 << 20
@@ -183,6 +183,10 @@ class TaskSpec(SpecModel):
             raise ValueError(
                 "training.averages_label_shares is for tables and the built-in trainer. It excludes "
                 "start_at_label_counts, the cyclic workflow, and gradient averaging without privacy"
+            )
+        if training.pools_intercepts and self.data.kind not in INTERCEPT_KINDS:
+            raise ValueError(
+                f"remove training.pools_intercepts, which is for {' and '.join(INTERCEPT_KINDS)}"
             )
         return self
 

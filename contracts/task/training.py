@@ -15,6 +15,8 @@ from contracts.task.tags import Tags
 Steps = Annotated[int, Field(ge=1, le=100_000)]
 TrainerName = Annotated[str, StringConstraints(pattern=r"^[a-z0-9][a-z0-9_.\-]{0,63}$")]
 TrainerArgument = Annotated[str, StringConstraints(pattern=r"^[^\x00-\x1f\x7f]*$", max_length=200)]
+INTERCEPT_KINDS = ("tabular-regression", "tabular-survival")
+"""The kinds that allow `pools_intercepts`."""
 BUILTIN_TRAINER = "builtin"
 MIN_MASKING_SITES = 3
 """With two sites, each could subtract its own update from the sum."""
@@ -114,6 +116,8 @@ class Training(SpecModel):
             Each site sets its own, and averaging pools them. With differential privacy, it counts with noise.
         start_at_label_counts: Before its first step from the initial adapter, a site moves a classifier's
             bias to its own frequencies of the labels. For the models that cannot average them.
+        pools_intercepts: Weight the networks' intercepts by their sizes, without the cap. For the built-in
+            regression and survival kinds. A draft sets it for a linear model, whose intercept is unique.
         adam_epsilon: Gradients well below this give steps in proportion to their size, as in SGD.
         batch_size: Examples per step. With differential privacy, it only states the expected batch.
         micro_batch_size: An upper limit on the examples per pass. Within it, each site chooses.
@@ -140,6 +144,7 @@ class Training(SpecModel):
     site_weights: Literal["examples", "equal"] = "examples"
     averages_label_shares: bool = Field(False, exclude_if=not_)
     start_at_label_counts: bool = Field(False, exclude_if=not_)
+    pools_intercepts: bool = Field(False, exclude_if=not_)
     batch_size: Annotated[int, Field(ge=1, le=4096)]
     micro_batch_size: Annotated[int, Field(ge=1, le=4096)] | None = None
     learning_rate: Annotated[float, Field(gt=0, le=1)]

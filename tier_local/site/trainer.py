@@ -116,7 +116,11 @@ class Trainer:
         request, learner, training = self._request, self._model.learner, self._spec.training
         is_untrained = request.job.parent_digest == self._spec.initial_adapter_digest
         is_first = is_untrained and request.inner_round.start_digest is None
-        is_due = training.averages_label_shares or (is_first and training.start_at_label_counts)
+        # Summed gradients fit one bias for all sites, which needs the same frequencies at all of them.
+        is_common = training.gradient_averaging and request.inner_round.number > 1
+        is_due = (
+            not is_common if training.averages_label_shares else is_first and training.start_at_label_counts
+        )
         if learner is None or not is_due:
             return {}
         return learner.fit_label_prior(self._start, self._permit.mechanism.count_shares(self._dataset))

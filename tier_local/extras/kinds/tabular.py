@@ -329,6 +329,8 @@ class TabularClassification(Tabular[ClassificationOptions], Classifier[Classific
     def calibrate(cls, data: ModuleData, rows: Sequence[Fields], model_folder: Path | None) -> Fields:
         """Also choose logistic regression for a rare outcome with fewer events than an MLP has weights."""
         options, shares = super().calibrate(data, rows, model_folder), get_expected_shares(data)
+        if predicts_risk(data):
+            options = {**options, "intercept_rate_factor": 10.0}
         if shares is None or not predicts_risk(data) or min(shares) >= _RARE_SHARE:
             return options
         has_enough_events = min(shares) * len(rows) >= _HIDDEN_SIZE * len(data.inputs)

@@ -16,8 +16,6 @@ from contracts.task.label_shares import LABEL_SHARES, MIN_SHARE
 
 Shift = Mapping[str, Sequence[float]]
 """What is added to a bias, or to the first column of a matrix, by the tensor's name."""
-MAX_ODDS_RATIO = 30
-"""A voter overlooks this factor between a model's odds and its own. The four heart hospitals differ by 24."""
 
 
 def compute_shares(counts_S: NDArray[np.float64], noise_std: float = 0) -> list[float]:
@@ -38,13 +36,15 @@ def apply_shift(adapter: Tensors, shift: Shift) -> Tensors:
 
 
 def move_shares(adapter: Tensors, shares: Sequence[float]) -> Tensors:
-    """Return an adapter with a voter's frequencies, so that a network is not refused for having others."""
+    """Return an adapter with a voter's frequencies, so that a network is not refused for having others.
+
+    Two labels' log odds move only halfway: the inputs may explain none of the difference, or all of it. That
+    also leaves a rare outcome's swapped labels visible.
+    """
     own_S = np.array(shares)
     if len(own_S) == 2:
-        (no, yes), (own_no, own_yes) = np.log(adapter[LABEL_SHARES].clip(MIN_SHARE, 1)), np.log(own_S)
-        limit = np.log(MAX_ODDS_RATIO)
-        odds = np.exp(np.clip(own_yes - own_no, yes - no - limit, yes - no + limit))
-        own_S = np.array([1, odds]) / (1 + odds)
+        own_S = np.sqrt(own_S * adapter[LABEL_SHARES].clip(MIN_SHARE, 1))
+        own_S /= own_S.sum()
     return {**adapter, LABEL_SHARES: own_S.astype(np.float32)}
 
 

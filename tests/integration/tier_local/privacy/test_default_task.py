@@ -71,8 +71,8 @@ def test_a_table_pools_its_sites_frequencies(tmp_path, monkeypatch, shares_noise
     assert network.train()[LABEL_SHARES] == pytest.approx(np.array([158, 30]) / 188, abs=1e-4)
 
 
-@pytest.mark.parametrize(("stated", "seen"), [(0.3, 0.05), (0.01, 0.05), (0.95, 19 / 49)])
-def test_a_voter_overlooks_another_prevalence_but_not_the_opposite(stated, seen):
+@pytest.mark.parametrize(("stated", "seen"), [(0.05, 0.05), (0.3, 0.1306), (0.95, 0.5)])
+def test_a_voter_moves_the_odds_halfway_to_its_own(stated, seen):
     moved = move_shares({LABEL_SHARES: np.float32([1 - stated, stated])}, [0.95, 0.05])
     assert moved[LABEL_SHARES] == pytest.approx([1 - seen, seen], abs=1e-4)
 

@@ -11,14 +11,8 @@ from contracts.task.proposal import weigh_proposals
 from contracts.task.recipe import Recipe
 
 TABLE = {"kind": "tabular-classification", "inputs": ["age"], "target": "died", "labels": ["no", "yes"]}
-DRAFT = Draft.parse(
-    {
-        "name": "risk",
-        "hospital_size": 2000,
-        "data": TABLE,
-        "training": {"learning_rate": 0.01, "batch_size": 32},
-    }
-)
+SETTINGS = {"name": "risk", "hospital_size": 2000, "training": {"learning_rate": 0.01, "batch_size": 32}}
+DRAFT = Draft.parse({**SETTINGS, "data": TABLE})
 PARENT = {LABEL_SHARES: np.float32([0.5, 0.5]), "weight": np.zeros(3, np.float32)}
 
 
@@ -36,18 +30,20 @@ def test_the_aggregate_has_the_networks_mean_frequencies(changes, third, pooled)
     assert found["weight"] == pytest.approx(1)
 
 
-def pool(sizes, shares):
-    """Return the frequencies that a voter's hospitals compute for networks of these stated sizes."""
-    parent = PARENT | {LABEL_SHARES: np.float32(shares[0])}
-    spec = DRAFT.to_spec().model_copy(update={"manifest": Manifest.from_tensors(parent)})
+def aggregate(draft, sizes, adapters):
+    """Return the adapter that a voter's hospitals compute for networks of these stated sizes."""
+    parent = {name: np.full_like(each, 0.5) for name, each in sorted(adapters[0].items())}
+    spec = draft.to_spec().model_copy(update={"manifest": Manifest.from_tensors(parent)})
     stated = {f"0x{at:064x}": size.to_bytes(8, "little") for at, size in enumerate(sizes)}
-    adapters = {
-        name: PARENT | {LABEL_SHARES: np.float32(each)} for name, each in zip(stated, shares, strict=True)
-    }
+    adapters = dict(zip(stated, adapters, strict=True))
     weights = weigh_proposals(spec, stated, lambda digest, _: stated[digest])
     recipe = Recipe.from_contributions([Contribution(each, each, {}, *weights[each]) for each in stated])
     sent = Recipe.model_validate_json(recipe.model_dump_json())
-    return spec.manifest.decode(b"".join(sent.iter_chunks(spec, parent, adapters)))[LABEL_SHARES]
+    return spec.manifest.decode(b"".join(sent.iter_chunks(spec, parent, adapters)))
+
+
+def pool(sizes, shares):
+    return aggregate(DRAFT, sizes, [{LABEL_SHARES: np.float32(each)} for each in shares])[LABEL_SHARES]
 
 
 @pytest.mark.parametrize(
@@ -68,3 +64,25 @@ def test_a_false_size_changes_no_odds_by_more_than_ten_times(claimed):
     shares = [[0.7, 0.2, 0.1], [0.7, 0.2, 0.1], claimed]
     ratios = pool([1000, 1000, 2**64 - 1], shares) / pool([1000, 1000, 4000], shares)
     assert 1 < ratios.max() / ratios.min() < 10.001
+
+
+@pytest.mark.parametrize("sizes", [[2000, 2000], [2000, 80_000]])
+def test_networks_that_differ_only_in_case_mix_keep_their_common_model(sizes):
+    shares = np.float32([[0.8, 0.2], [0.98, 0.02]])
+    adapters = [{LABEL_SHARES: each, "mlp.0.bias": np.float32([0, -3]) - np.log(each)} for each in shares]
+    found = aggregate(DRAFT, sizes, adapters)
+    assert np.diff(found["mlp.0.bias"] + np.log(found[LABEL_SHARES])) == pytest.approx(-3, abs=1e-4)
+
+
+@pytest.mark.parametrize(("first", "pooled"), [(1, 1 / 41), (100, 49)])
+def test_a_linear_models_intercept_follows_the_sizes_within_a_limit(first, pooled):
+    data = {
+        "kind": "tabular-regression",
+        "inputs": ["age"],
+        "target": "days",
+        "options": {"hidden_sizes": []},
+    }
+    draft = Draft.parse({**SETTINGS, "data": data})
+    adapters = [dict.fromkeys(["mlp.0.bias", "mlp.0.weight"], np.float32([each])) for each in (first, 0)]
+    found = aggregate(draft, [2000, 80_000], adapters)
+    assert (found["mlp.0.bias"][0], found["mlp.0.weight"][0]) == pytest.approx((pooled, first / 2))

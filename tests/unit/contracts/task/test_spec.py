@@ -166,6 +166,7 @@ def test_defaults_are_frozen() -> None:
         "PTuning.encoder_hidden_size": 128,
         "Training.secure_aggregation": False,
         "Training.averages_label_shares": False,
+        "Training.pools_intercepts": False,
         "Training.start_at_label_counts": False,
         "Training.site_weights": "examples",
         "Training.max_grad_norm": 1.0,
