@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from contracts.aggregation.spec import COORDINATE_WISE_RULES
-from contracts.protocol.terms import DEFAULT_TOLERANCE_MICRONATS
+from contracts.protocol.terms import DEFAULT_ROUNDS, DEFAULT_TOLERANCE_MICRONATS
 from contracts.task.compatibility import Feature, find_conflict
 from contracts.task.data import HELD_OUT_SHARE
 from contracts.task.privacy import (
@@ -24,8 +24,6 @@ from contracts.task.training import INTERCEPT_KINDS, can_average_shares
 DraftSettings = Mapping[str, Any]
 """The keys of a draft, as parsed TOML."""
 
-MAX_FREE_TEXT_RATE = 8e-5
-"""The highest default for LoRA on free text. At 2e-3, a model repeated its records' secrets."""
 LANGUAGE_GRAD_NORM = 100.0
 """`max_grad_norm` for language models. A limit of 1 clips every batch, most of all with a rare label."""
 PRIVATE_RATE_FACTOR = 4.5
@@ -154,16 +152,6 @@ def count_vote_examples(given: DraftSettings) -> int:
     return _MAX_VOTE_EXAMPLES if given.get("model") else 1024
 
 
-def limit_learning_rate(given: DraftSettings, rate: float) -> float:
-    """Lower a learning rate if LoRA would learn free text with it, without differential privacy."""
-    memorizes = (
-        _get_tags(given).learns_free_text
-        and get_setting(given, "adapter.method", "lora") in _LORA_METHODS
-        and not given.get("privacy")
-    )
-    return min(rate, MAX_FREE_TEXT_RATE) if memorizes else rate
-
-
 def fit_inner_rounds(given: DraftSettings, inner_rounds: int) -> int:
     """Lower a number of inner rounds if the given training settings leave no room for them."""
     if get_setting(given, "training.gradient_averaging"):
@@ -208,8 +196,11 @@ def _recommend_for_language_model(given: DraftSettings, records: int) -> DraftSe
     # With little data, smaller batches leave room for more inner rounds, which lower the loss. Below 10, an
     # update would mix so few examples that hospitals are warned about the task.
     batch_size, tags = _clip(records // 100, 10, 16), _get_tags(given)
-    examples = _get_number(given, "training.epochs", 1) * records
-    steps = math.ceil(examples / _get_number(given, "training.batch_size", batch_size))
+    rounds = _get_number(given, "rounds", DEFAULT_ROUNDS)
+    epochs = round(1 / rounds, 5) if get_setting(given, "training.single_pass") else 1.0
+    batches = records / _get_number(given, "training.batch_size", batch_size)
+    steps = math.ceil(_get_number(given, "training.epochs", epochs) * batches)
+    room = max(steps, math.ceil(batches)) if epochs < 1 else steps
     is_lora = get_setting(given, "adapter.method") in _LORA_METHODS
     return {
         "base_model": {"precision": "float32"},
@@ -223,9 +214,9 @@ def _recommend_for_language_model(given: DraftSettings, records: int) -> DraftSe
             "max_vote_examples": _clip(records // 20, 64, _MAX_VOTE_EXAMPLES),
         },
         "training": {
-            "epochs": 1.0,
+            "epochs": epochs,
             # Leave room for larger hospitals.
-            "steps": _clip(2 * steps, _MIN_INNER_STEPS, 1000),
+            "steps": _clip(2 * room, _MIN_INNER_STEPS, 1000),
             "inner_rounds": _clip(steps // _MIN_INNER_STEPS, 1, 10),
             "min_inner_steps": _MIN_INNER_STEPS,
             "gradient_averaging": False,

@@ -9,6 +9,7 @@ from typing import Annotated, Literal, Self
 
 from pydantic import Field, StringConstraints, ValidationInfo, field_validator, model_validator
 
+from contracts.protocol.terms import DEFAULT_ROUNDS
 from contracts.spec_model import SpecModel
 from contracts.task.tags import Tags
 
@@ -102,6 +103,8 @@ class Training(SpecModel):
             sums. Every network then needs at least three sites.
         steps: Optimiser steps per site and round. With ``epochs``, this is the upper limit.
         epochs: Passes over a site's examples per round, so that small sites take fewer steps.
+        single_pass: Against memorization without differential privacy: a site's order of examples continues
+            from round to round, and one that makes several passes divides the learning rate by their number.
         inner_rounds: How often a network averages its sites' adapters per round. The steps are divided
             evenly among the inner rounds.
         min_inner_steps: ``epochs`` never shortens an inner round below this, because an update made of very
@@ -138,6 +141,7 @@ class Training(SpecModel):
     secure_aggregation: bool = False
     steps: Steps
     epochs: Annotated[float, Field(gt=0, le=1000)] | None = None
+    single_pass: bool = Field(False, exclude_if=not_)
     inner_rounds: Annotated[int, Field(ge=1, le=100)] = 1
     min_inner_steps: Steps = 10
     gradient_averaging: bool = False
@@ -198,6 +202,11 @@ class Training(SpecModel):
     def count_epoch_steps(self, examples: int) -> int:
         """Return the steps that ``epochs`` asks for, before any limit; 0 if it is not set."""
         return math.floor((self.epochs or 0) * max(1.0, examples / self.batch_size))
+
+    def compute_rate_share(self, examples: int, steps: int) -> float:
+        """Return what `single_pass` leaves of the learning rate at a site with these steps per round."""
+        passes = (self.schedule.rounds or DEFAULT_ROUNDS) * steps / max(1, examples / self.batch_size)
+        return 1 / max(1, passes) if self.single_pass else 1.0
 
     def select_steps(self, examples: int, inner_round: int) -> StepRange:
         """Return the range of a round's optimiser steps that a site takes in one inner round.

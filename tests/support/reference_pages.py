@@ -108,7 +108,8 @@ kind = "chat"
 max_tokens = 512
 
 [training]
-learning_rate = 0.00008
+learning_rate = 0.002
+single_pass = true
 
 [terms]
 training_s = 7200

@@ -11,7 +11,7 @@ from pydantic import BaseModel, PositiveInt, ValidationError
 
 from contracts.sanitize import describe_validation_error, sanitize_line
 from contracts.task.adapter import LM_HEAD
-from contracts.task.defaults import DraftSettings, limit_learning_rate, merge_settings
+from contracts.task.defaults import DraftSettings, get_setting, merge_settings
 from contracts.task.training import Training
 from tier_local.common.errors import InvalidInputError
 from tier_local.common.files import read_user_text
@@ -170,8 +170,9 @@ class FlockitConfig:
                     [f"the task does not honour these keys of {self.path}:", *map(sanitize_line, lines)]
                 )
             )
-        if (rate := values.proposer_learning_rate) and rate > (limit := limit_learning_rate(settings, rate)):
-            warn(f"warning: above a learning rate of {limit:g}, a model memorizes more of its records")
+        if values.proposer_learning_rate and get_setting(settings, "training.single_pass"):
+            warn("warning: at this file's learning rate, a model may memorize its records; audit the task")
+            settings = merge_settings(settings, {"training": {"single_pass": None}})
         return merge_settings(settings, _drop_unset(chosen))
 
     def warn_of_step_limits(self, training: Training, records: int, warn: Callable[[str], None]) -> None:

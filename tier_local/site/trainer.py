@@ -156,12 +156,15 @@ class Trainer:
                 self._site.log_locally(f"the trainer starts anew in inner round {request.inner_round.number}")
             trainer = self._create_plugin_trainer()
         cache.trainers[folder] = request, trainer
+        training = self._spec.training
+        share = training.compute_rate_share(len(self._dataset.examples), steps.total)
+        rates = compute_learning_rates(training, request.job.round_number, steps)
         inner_round = TrainerRound(
             round_index=request.count_earlier_inner_rounds(self._spec),
             parent=self._start,
             # A plugin shuffles anew in every call, so the same seed would repeat the same batches.
             seed=int.from_bytes(hashlib.sha256(f"{self._seed}\n{steps.start}".encode()).digest()[:4]),
-            learning_rates=compute_learning_rates(self._spec.training, request.job.round_number, steps),
+            learning_rates=[share * each for each in rates],
         )
         trained = trainer.train(inner_round, lambda done: self._progress(steps.start + done, steps.total))
         # A masked result must not depend on earlier requests; see `TaskSpec.keeps_optimizer`.

@@ -25,13 +25,13 @@ from contracts.task.defaults import (
     PRIVATE_RATE_FACTOR,
     DraftSettings,
     count_vote_examples,
-    limit_learning_rate,
     merge_settings,
 )
 from contracts.task.draft import WAIVER_NOTICE, Draft
 from contracts.task.probes import NO_SCORES_NOTICE
 from contracts.task.proposal import get_proposal_format
 from contracts.task.spec import PLACEHOLDER_NAME
+from contracts.task.tags import get_tags
 from contracts.task.training import BUILTIN_TRAINER, MIN_MASKING_SITES
 from contracts.validation.precision import (
     DEFAULT_NETWORKS,
@@ -325,11 +325,11 @@ def draft(
             settings = _add_privacy(settings, cache, request, epsilon)
         if private_start and epsilon and model and not freeze_a:
             settings["training"]["learning_rate"] = private_start.training.learning_rate
-        elif model and not freeze_a:
+        elif epsilon and model and not freeze_a:
             rate = settings["training"]["learning_rate"]
-            settings["training"]["learning_rate"] = (
-                round(PRIVATE_RATE_FACTOR * rate, 6) if epsilon else limit_learning_rate(settings, rate)
-            )
+            settings["training"]["learning_rate"] = round(PRIVATE_RATE_FACTOR * rate, 6)
+        elif not epsilon and get_tags(settings["data"]["kind"]).learns_free_text:
+            settings["training"]["single_pass"] = True
         if config is not None and folder is not None:
             settings = config.apply(settings, get_context_length(folder), warn, has_model=has_model)
         if precision is not None:

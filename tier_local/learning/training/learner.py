@@ -138,7 +138,7 @@ class Learner:
         Args:
             parent: The adapter to start from.
             examples: The training examples.
-            seed: Seed for the batch order, the only source of randomness.
+            seed: Seed for the batch order, the only source of randomness. With `single_pass`, the task's.
             round_number: The round, from 1. Sets the position in the learning rate schedule.
             progress: Called with `(steps done, total steps)`, counted over the whole round.
             steps: The part of the round to train. Default: all of it.
@@ -165,8 +165,15 @@ class Learner:
             plain.examples, range(len(examples)), steps.total * training.batch_size
         )
         # An inner round continues the batch order of the one before, so an epoch uses each example once.
-        batches = list(islice(infinite_batches(rows, training.batch_size, seed), steps.start, steps.stop))
-        trained = optimize(lambda index, check: plain.compute(batches[index], check, clips=True))
+        order, earlier = seed, 0
+        if training.single_pass:
+            order, earlier = str(training.seed), (round_number - 1) * steps.total
+        stream = infinite_batches(rows, training.batch_size, order)
+        batches = list(islice(stream, earlier + steps.start, earlier + steps.stop))
+        trained = optimize(
+            lambda index, check: plain.compute(batches[index], check, clips=True),
+            training.compute_rate_share(len(examples), steps.total),
+        )
         if trained.dropped_examples == sum(map(len, batches)):
             plain.expose_fault(list(chain(*batches)))
         quarter = max(1, len(steps) // 4)
@@ -335,6 +342,7 @@ class Learner:
         resume: TrainingState | None,
         save: SaveCallback | None,
         backward: Callable[[int, Callable[[], None]], StepResult],
+        rate_share: float = 1.0,
     ) -> TrainedAdapter:
         """Run the optimizer. `backward` takes a step's index in `steps`, and sets the gradients."""
         training, parameters = self._spec.training, self._adapter.parameters
@@ -372,7 +380,7 @@ class Learner:
             for group in optimizer.param_groups:
                 # A round must not end with a long step, which Adam takes however small the gradient is.
                 left = min(1, 1.5 * (1 - step / max(1, steps.total - 1)))
-                group["lr"] = rates[index] * group["factor"] ** left
+                group["lr"] = rate_share * rates[index] * group["factor"] ** left
             optimizer.zero_grad(set_to_none=True)
             loss_nats, tokens, diverged = backward(index, partial(progress, step, steps.total))
             optimizer.step()

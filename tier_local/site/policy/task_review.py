@@ -81,6 +81,8 @@ def describe_task(spec: TaskSpec, grant: Grant | None = None) -> dict[str, Facts
         f"learning rate {training.learning_rate:g} ({schedule.shape}, {schedule.warmup_steps} warm-up "
         f"steps), weight decay {training.weight_decay:g}, gradients clipped to {training.max_grad_norm:g}"
     )
+    if training.single_pass and not spec.has_noisy_updates:
+        method["Optimizer"] += "; against memorization, the rate is divided by the passes over your records"
     egress = {
         "Training": f"{sent} of {count_numbers(spec):,} numbers per round",
         "Votes": _describe_votes(spec),

@@ -167,6 +167,7 @@ def test_defaults_are_frozen() -> None:
         "Training.secure_aggregation": False,
         "Training.averages_label_shares": False,
         "Training.pools_intercepts": False,
+        "Training.single_pass": False,
         "Training.start_at_label_counts": False,
         "Training.site_weights": "examples",
         "Training.max_grad_norm": 1.0,

@@ -14,7 +14,6 @@ from transformers import LlamaConfig
 import collegium
 from contracts.task.base_model import FolderSource
 from contracts.task.data import ChatData, ChoicesData
-from contracts.task.defaults import MAX_FREE_TEXT_RATE
 from contracts.task.spec import TaskSpec
 from deploy.demo import random_llama
 from tests.support.chat_tokenizer import COMPLETION_DEPENDENT_PREFIX, make_tokenizer
@@ -241,13 +240,19 @@ def test_mask_buffer_does_not_count_towards_model_size(tmp_path: Path) -> None:
     assert count_parameters(tmp_path) == parameters
 
 
-def test_fewer_blocks_get_a_higher_rate_unless_they_learn_free_text(tmp_path: Path) -> None:
+def test_fewer_blocks_get_a_higher_rate_and_free_text_gets_one_pass(tmp_path: Path) -> None:
     labelled = [{"question": f"{number}?", "answer": "yes" if number % 2 else "no"} for number in range(40)]
     whole, top = (make_draft(tmp_path, labelled, blocks=blocks) for blocks in (None, 1))
     assert (whole.adapter.layers_to_transform, top.adapter.layers_to_transform) == ("all", (3,))
     assert top.training.learning_rate > whole.training.learning_rate
     texts = [{"question": f"{number}?", "answer": f"It is {number}."} for number in range(40)]
-    assert make_draft(tmp_path, texts, blocks=1).training.learning_rate == MAX_FREE_TEXT_RATE
+    free = make_draft(tmp_path, texts, blocks=1).training
+    assert (free.single_pass, free.epochs * free.schedule.rounds, top.training.single_pass) == (
+        True,
+        1,
+        False,
+    )
+    assert free.learning_rate == top.training.learning_rate
     for blocks in (0, 5):
         with pytest.raises(InvalidInputError):
             make_draft(tmp_path, labelled, blocks=blocks)
