@@ -10,6 +10,8 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+import numpy as np
+
 from collegium.common.system.files import atomic_write, locked_folder
 from contracts.digests import sha256_digest
 from contracts.task.defaults import LANGUAGE_GRAD_NORM
@@ -21,7 +23,7 @@ from tier_local.learning.data.records import TRAINING_FILE, count_lines
 from tier_local.learning.training.local import search_learning_rate
 
 _STORE = (make_scratch_folder() if TINY else Path(__file__).parent) / "flat_baselines.json"
-_FIRST_RATE = 0.004
+_FIRST_RATE, _LOWEST_RATE = 0.004, 0.002
 
 
 @dataclass(frozen=True)
@@ -52,18 +54,43 @@ class Baseline:
         shape, rate = min(losses, key=losses.__getitem__)
         return [self._run(name, task, shape, rate) for task in tasks], f"{shape} at {rate:g}"
 
-    def _run(self, name: str, task: Task, shape: str, rate: float) -> Result:
+    def measure_at_leakage(self, name: str, task: Task, max_auc: float) -> tuple[float, str]:
+        """Return the test loss at the best rate whose model leaks no more, and the runs that were tried.
+
+        Between the rates on both sides of the limit, the losses are interpolated.
+        """
+        candidates, tried = [], []
+        for shape in self.shapes:
+            rate, below = _LOWEST_RATE, None
+            while True:
+                run = self._run(name, task, shape, rate, needs_attack=True)
+                tried.append(f"{shape} at {rate:g}: {run.test_nats:.3f}, AUC {run.attack_auc:.3f}")
+                if below and run.validation_nats >= below.validation_nats:
+                    break
+                losses = np.array([run.validation_nats, run.test_nats])
+                if below and run.attack_auc > max_auc:
+                    share = (run.attack_auc - max_auc) / max(1e-9, run.attack_auc - below.attack_auc)
+                    losses += min(1, share) * (candidates[-1] - losses)
+                candidates.append(losses)
+                if run.attack_auc > max_auc:
+                    break
+                rate, below = 2 * rate, run
+        return float(min(candidates, key=lambda each: each[0])[1]), "; ".join(tried)
+
+    def _run(self, name: str, task: Task, shape: str, rate: float, *, needs_attack: bool = False) -> Result:
         if TINY:
             # The search then finds the stored run, and ends.
             rate = _FIRST_RATE
         optimizer = f"{'kept' if self.keeps_optimizer else 'fresh'} optimizer, clip {self.max_grad_norm:g}"
         key = f"{name}, seed {task.spec.training.seed}, {optimizer}, {shape} at {rate:g}"
         stored, inputs = _read_store().get(key, {}), _digest_inputs(task)
-        if stored.pop("inputs", None) == inputs:
+        if stored.pop("inputs", None) == inputs and ("attack_auc" in stored or not needs_attack):
             return Result(**stored)
         schedule = {"shape": shape, "rounds": None if shape == "constant" else task.terms.rounds}
         schedule["restart_warmup_steps"] = 3
-        task = task.with_training(learning_rate=rate, schedule=schedule, max_grad_norm=self.max_grad_norm)
+        task = task.with_training(
+            learning_rate=rate, schedule=schedule, max_grad_norm=self.max_grad_norm, single_pass=False
+        )
         rounds = iter_flat_rounds(task, keeps_optimizer=self.keeps_optimizer)
         result = evaluate(task, min(rounds, key=partial(validate, task)))
         sys.stderr.write(f"flat FedAvg, {key}: validation loss {result.validation_nats:.3f}\n")

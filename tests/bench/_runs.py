@@ -11,6 +11,8 @@ from importlib.metadata import version
 from pathlib import Path
 from statistics import fmean
 
+import numpy as np
+
 from collegium.common.system.files import atomic_write
 from contracts.adapter.manifest import Tensors
 from contracts.digests import sha256_digest
@@ -19,10 +21,11 @@ from tests.bench._rows import format_relaxed_rules
 from tests.bench._size import TINY
 from tests.bench._tasks import TEST_FILE, Task, make_scratch_folder
 from tests.support.paths import REPOSITORY
-from tier_local.learning.data.records import HELDOUT_FILE
+from tier_local.learning.data.records import HELDOUT_FILE, TRAINING_FILE
 from tier_local.learning.kinds.language.encoding import Example
 from tier_local.learning.training.learner import Learner
 from tier_local.learning.training.local import search_learning_rate
+from tier_local.privacy.attacks import compute_roc, score_membership
 
 SEEDS = range(1, 1 + (1 if TINY else int(os.environ.get("SEEDS") or 3)))
 _STORE = make_scratch_folder() if TINY else Path("var/bench/runs")
@@ -51,6 +54,8 @@ class Result:
     """Of Collegium's rounds."""
     standings: Sequence[str] = ()
     """Of all their proposals."""
+    attack_auc: float | None = None
+    """Of membership inference, for free text."""
 
 
 def validate(task: Task, adapter: Tensors) -> float:
@@ -66,7 +71,17 @@ def evaluate(task: Task, adapter: Tensors) -> Result:
         if task.spec.data.labels
         else None
     )
-    return Result(validate(task, adapter), _compute_loss(task, adapter, test), accuracy)
+    auc = _attack(task, adapter) if task.spec.data.tags.learns_free_text else None
+    return Result(validate(task, adapter), _compute_loss(task, adapter, test), accuracy, attack_auc=auc)
+
+
+def _attack(task: Task, adapter: Tensors) -> float:
+    """Return the AUC with which the leakage audit's attack tells training records from the others."""
+    members = task.read_examples(*sorted(task.data.rglob(TRAINING_FILE)))
+    examples = [*members, *task.read_examples(task.data / TEST_FILE, *sorted(task.data.rglob(HELDOUT_FILE)))]
+    losses = task.load_learner().evaluate_per_example({"base": None, "": adapter}, examples, lambda *_: None)
+    is_member_N = np.arange(len(examples)) < len(members)
+    return max(compute_roc(each, is_member_N).auc for each in score_membership(losses["base"], losses[""]))
 
 
 def _compute_loss(task: Task, adapter: Tensors, *files: Path) -> float:

@@ -1,6 +1,6 @@
-"""What an unedited private draft learns to extract and to write, in three networks with shared noise.
+"""What an unedited draft learns to extract and to write, with shared noise in three networks, and without.
 
-The full form takes days on a CPU, so there only `writing.quick` runs. `DATA` is the folder of data sets, and
+`writing.full` takes days on a CPU, so it only runs with a GPU. `DATA` is the folder of data sets, and
 `PATIENTS` the number of sentences of an extraction (default: 5,000).
 """
 
@@ -15,9 +15,14 @@ import torch
 
 import collegium
 from tests.bench._datasets import read_rows
+from tests.bench._flat_baselines import BASELINES
 from tests.bench._medquad import find_medquad
-from tests.bench._quick_tasks import read_short_answers
+from tests.bench._methods import train_federated
+from tests.bench._quick_tasks import build_quick_task, read_short_answers
 from tests.bench._rows import Row
+from tests.bench._runs import measure
+from tests.bench._scenarios import SEEDS
+from tests.bench._shortcuts import skip_redundant_work
 from tests.bench._size import TINY
 from tests.bench._tasks import PROFILE, add_model, make_scratch_folder
 from tests.support.kind_data import Rows
@@ -39,6 +44,7 @@ _example = importlib.import_module("examples.disease-extraction.run")
 def run() -> Iterator[Row]:
     """Yield the rows of the quick form, and with a GPU those of the full one."""
     yield from _run_quick()
+    yield from _run_plain()
     if TINY or torch.cuda.is_available():
         yield from _run_full()
 
@@ -70,6 +76,15 @@ def _run_quick() -> Iterator[Row]:
     metrics = kind.metrics(found.outputs, found.targets)
     how = ", ".join(f"{name} {metrics[name]:.3f}" for name in ("precision", "recall", "valid_json"))
     yield Row.without_target("writing.quick.private_extraction_f1", metrics[_F1], "", how)
+
+
+def _run_plain() -> Iterator[Row]:
+    """Compare a draft without noise with flat FedAvg on the MedQuAD task of `learning.quick`."""
+    with skip_redundant_work(task := build_quick_task("medquad", SEEDS[0], {})):
+        ours = measure(train_federated, task)
+        flat_nats, tried = BASELINES["flat"].measure_at_leakage("medquad", task, ours.attack_auc)
+    how = f"{ours.test_nats:.3f}, AUC {ours.attack_auc:.3f}; flat FedAvg, {tried}"
+    yield Row.at_most("writing.plain_vs_flat_nats", ours.test_nats - flat_nats, "nats", 0, how)
 
 
 def _run_full() -> Iterator[Row]:
@@ -162,4 +177,4 @@ def _assign(rows: Rows) -> Rows:
     ]
 
 
-PARTS = {"quick": _run_quick, "full": _run_full}
+PARTS = {"quick": _run_quick, "plain": _run_plain, "full": _run_full}

@@ -412,6 +412,19 @@ def test_every_example_is_seen_once_per_epoch() -> None:
     assert seen != list(range(32))
 
 
+def test_a_single_pass_trains_on_every_example_once_in_all_rounds(folder, spec, monkeypatch):
+    training = spec.training.model_dump(mode="json") | {"steps": 2, "batch_size": 4, "single_pass": True}
+    learner, encoder = make_learner(folder, changed(spec, data=CHAT, training=training))
+    examples = encoder.encode(make_conversations(make_records(24), ("left", "right"))).examples
+    adapter, backward, seen = learner.model.adapter.extract(), learner.model.backward, []
+    monkeypatch.setattr(
+        learner.model, "backward", lambda rows, *rest: seen.extend(rows) or backward(rows, *rest)
+    )
+    for number in (1, 2, 3):
+        learner.train(adapter, examples, f"round {number}", number, lambda *_: None)
+    assert len(seen) == len(set(map(id, seen))) == 24
+
+
 def test_fewer_examples_than_a_batch_make_a_smaller_batch() -> None:
     batch = next(infinite_batches([example(i) for i in range(3)], 16, "seed"))
     assert sorted(each.stratum for each in batch) == [0, 1, 2]
