@@ -75,7 +75,7 @@ _COMMENTS = {
     "data.dictionary": 'hospitals must match this; add each unit = "…", and narrow the ranges',
     "adapter.rank": "of LoRA; a higher one has more capacity and a larger file",
     "adapter.trainable_token_indices": "added tokens that the base model has not learnt",
-    "training.single_pass": "against memorization: further passes over the records divide the rate",
+    "training.single_pass": "against memorization: a hospital that repeats its records lowers the rate",
     "training.epochs": "passes over a hospital's records per round",
     "training.inner_rounds": "averages in a network per round; each costs a hospital two transfers",
     "training.secure_aggregation": "needs three hospitals per network",

@@ -28,6 +28,8 @@ PLACEHOLDERS = (
 )
 PeerWorkflow = Literal["cyclic", "swarm"]
 """The workflows in which a hospital sees another one's update."""
+_MIN_REPEATED_RATE = 8e-5
+"""At this rate, five passes leaked little more than one at the drafted rate (ADR 0136)."""
 _MIN_LR_RATIO = 0.1
 _DECAY_FRACTION = 1 / 3
 
@@ -104,7 +106,7 @@ class Training(SpecModel):
         steps: Optimiser steps per site and round. With ``epochs``, this is the upper limit.
         epochs: Passes over a site's examples per round, so that small sites take fewer steps.
         single_pass: Against memorization without differential privacy: a site's order of examples continues
-            from round to round, and one that makes several passes divides the learning rate by their number.
+            from round to round, and one that makes n passes divides the rate by n², to no less than 0.00008.
         inner_rounds: How often a network averages its sites' adapters per round. The steps are divided
             evenly among the inner rounds.
         min_inner_steps: ``epochs`` never shortens an inner round below this, because an update made of very
@@ -205,8 +207,9 @@ class Training(SpecModel):
 
     def compute_rate_share(self, examples: int, steps: int) -> float:
         """Return what `single_pass` leaves of the learning rate at a site with these steps per round."""
-        passes = (self.schedule.rounds or DEFAULT_ROUNDS) * steps / max(1, examples / self.batch_size)
-        return 1 / max(1, passes) if self.single_pass else 1.0
+        passes = (self.schedule.rounds or DEFAULT_ROUNDS) * max(1, steps) / max(1, examples / self.batch_size)
+        share = max(1 / passes**2, _MIN_REPEATED_RATE / self.learning_rate)
+        return min(1.0, share) if self.single_pass else 1.0
 
     def select_steps(self, examples: int, inner_round: int) -> StepRange:
         """Return the range of a round's optimiser steps that a site takes in one inner round.

@@ -108,7 +108,7 @@ kind = "chat"
 max_tokens = 512
 
 [training]
-learning_rate = 0.002
+learning_rate = 0.001
 single_pass = true
 
 [terms]

@@ -31,6 +31,8 @@ _PRESETS = (
 )
 _SMALL_LLAMA_RATE = 2e-3
 """Measured with SmolLM2-135M. It does not carry over to other architectures: Pythia-70M is unstable at it."""
+_SMALL_SINGLE_PASS_RATE = 1e-3
+"""ADR 0136 has the losses and the leakage at other rates."""
 _NF4_BYTES = 0.52
 """Per weight, including the scales."""
 _NORM_BYTES = 4
@@ -46,9 +48,11 @@ def select_preset(parameters: int) -> SizePreset:
     return next(preset for preset in _PRESETS if parameters <= preset.parameters)
 
 
-def recommend_learning_rate(folder: Path) -> float:
+def recommend_learning_rate(folder: Path, *, single_pass: bool = False) -> float:
     """Return LoRA's default learning rate for the causal language model in `folder`."""
     preset = select_preset(count_parameters(folder))
+    if single_pass and preset is _PRESETS[0]:
+        return _SMALL_SINGLE_PASS_RATE
     is_small_llama = preset is _PRESETS[0] and load_config(folder).model_type == "llama"
     return _SMALL_LLAMA_RATE if is_small_llama else preset.learning_rate
 

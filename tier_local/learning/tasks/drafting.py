@@ -31,7 +31,6 @@ from contracts.task.draft import WAIVER_NOTICE, Draft
 from contracts.task.probes import NO_SCORES_NOTICE
 from contracts.task.proposal import get_proposal_format
 from contracts.task.spec import PLACEHOLDER_NAME
-from contracts.task.tags import get_tags
 from contracts.task.training import BUILTIN_TRAINER, MIN_MASKING_SITES
 from contracts.validation.precision import (
     DEFAULT_NETWORKS,
@@ -328,8 +327,6 @@ def draft(
         elif epsilon and model and not freeze_a:
             rate = settings["training"]["learning_rate"]
             settings["training"]["learning_rate"] = round(PRIVATE_RATE_FACTOR * rate, 6)
-        elif not epsilon and get_tags(settings["data"]["kind"]).learns_free_text:
-            settings["training"]["single_pass"] = True
         if config is not None and folder is not None:
             settings = config.apply(settings, get_context_length(folder), warn, has_model=has_model)
         if precision is not None:

@@ -82,7 +82,7 @@ def describe_task(spec: TaskSpec, grant: Grant | None = None) -> dict[str, Facts
         f"steps), weight decay {training.weight_decay:g}, gradients clipped to {training.max_grad_norm:g}"
     )
     if training.single_pass and not spec.has_noisy_updates:
-        method["Optimizer"] += "; against memorization, the rate is divided by the passes over your records"
+        method["Optimizer"] += "; against memorization, the rate is lower if your records are repeated"
     egress = {
         "Training": f"{sent} of {count_numbers(spec):,} numbers per round",
         "Votes": _describe_votes(spec),

@@ -37,7 +37,7 @@ def test_more_inner_rounds_than_steps_are_rejected() -> None:
         make_spec(steps=3, inner_rounds=4)
 
 
-@pytest.mark.parametrize(("examples", "share"), [(2, 1 / 50), (40, 1 / 5), (200, 1), (10**6, 1)])
+@pytest.mark.parametrize(("examples", "share"), [(2, 0.04), (100, 1 / 4), (200, 1), (10**6, 1)])
 def test_a_single_pass_divides_the_rate_at_a_site_that_repeats_its_examples(examples, share):
-    training = make_spec(steps=100, batch_size=4, epochs=0.2, single_pass=True).training
+    training = make_spec(steps=100, batch_size=4, epochs=0.2, single_pass=True, learning_rate=0.002).training
     assert training.compute_rate_share(examples, training.count_steps(examples)) == pytest.approx(share)

@@ -28,6 +28,7 @@ from contracts.task.data import (
 from contracts.task.defaults import DraftSettings, get_setting, merge_settings
 from contracts.task.images import MAX_IMAGE_SIZE, ImageSettings
 from contracts.task.privacy import PrivacyUnit
+from contracts.task.tags import get_tags
 from tier_local.common.errors import InputErrors, InvalidInputError
 from tier_local.learning.data.cells import merge_spellings, normalize_label
 from tier_local.learning.data.disclosure import (
@@ -218,13 +219,15 @@ def suggest_settings(request: DraftRequest) -> DraftSettings:
         **(_fit_records(request, model, layouts, stats) if layouts else _assume_chats(model, request.warn)),
         "columns": request.columns,
         "base_model": {"precision": "nf4" if is_quantized(config) else preset.precision},
-        "training": {
-            "learning_rate": recommend_learning_rate(model),
-            "gradient_checkpointing": preset.gradient_checkpointing,
-        },
+        "training": {"gradient_checkpointing": preset.gradient_checkpointing},
     }
+    single_pass = request.epsilon is None and get_tags(get_setting(settings, "data.kind")).learns_free_text
+    rate = recommend_learning_rate(model, single_pass=single_pass)
+    settings = merge_settings(
+        settings, {"training": {"learning_rate": rate, "single_pass": single_pass or None}}
+    )
     if request.blocks is not None:
-        return merge_settings(settings, _adapt_top_blocks(model, request.blocks))
+        return merge_settings(settings, _adapt_top_blocks(model, request.blocks, rate))
     if extracts:
         return merge_settings(settings, suggest_attention_adapter(model))
     if not request.freeze_a:
@@ -294,12 +297,12 @@ def _detect_layouts(request: DraftRequest) -> tuple[dict[RowFile, ConversationLa
     return layouts if len(layouts) == len(known) else {}, errors
 
 
-def _adapt_top_blocks(model: Path, count: int) -> DraftSettings:
+def _adapt_top_blocks(model: Path, count: int, rate: float) -> DraftSettings:
     total = load_config(model).get_text_config().num_hidden_layers
     if type(count) is not int or not 1 <= count <= total:
         raise InvalidInputError(f"--blocks must be from 1 to the model's {total}, not {count!r}")
     # Every adapted block adds to the effect of a step. The cube root fits SmolLM2's rates for 2 to 30 blocks.
-    rate = recommend_learning_rate(model) * (total / count) ** (1 / 3)
+    rate *= (total / count) ** (1 / 3)
     return {
         "adapter": {"layers_to_transform": list(range(total - count, total))},
         "training": {"learning_rate": float(f"{rate:.2g}")},

@@ -252,7 +252,7 @@ def test_fewer_blocks_get_a_higher_rate_and_free_text_gets_one_pass(tmp_path: Pa
         1,
         False,
     )
-    assert free.learning_rate == top.training.learning_rate
+    assert free.learning_rate == 0.0016
     for blocks in (0, 5):
         with pytest.raises(InvalidInputError):
             make_draft(tmp_path, labelled, blocks=blocks)
