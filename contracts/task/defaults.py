@@ -328,8 +328,6 @@ def _recommend_for_private_language_model(given: DraftSettings) -> DraftSettings
     return {
         "training": {"gradient_averaging": has_server and not has_rounds},
         "privacy": {"calibrated": True if extracts or get_setting(given, "data.labels") else None},
-        # The benchmark `writing.quick` averages the factors; a refit of noisy ones has not been measured.
-        "aggregation": {"space": "factors"} if extracts else {},
     }
 
 

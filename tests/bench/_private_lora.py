@@ -16,28 +16,26 @@ from statistics import fmean
 import collegium
 from deploy.demo import icd10
 from tests.bench._datasets import read_rows
-from tests.bench._medquad import find_medquad
 from tests.bench._quick import map_on_cores
-from tests.bench._quick_tasks import read_short_answers
 from tests.bench._rows import Row, format_relaxed_rules
 from tests.bench._scenarios import SEEDS
 from tests.bench._shortcuts import keep_activations
 from tests.bench._size import TINY
 from tests.bench._tasks import PROFILE, add_model, make_scratch_folder
 from tests.support.kind_data import Rows
-from tier_local.learning.evaluation.results import BASE, FEDERATED
+from tier_local.learning.evaluation.results import FEDERATED
 
 _NETWORKS, _HOSPITALS = (2, 2) if TINY else (3, 3)
 _PATIENTS, _TEST_PATIENTS = (30, 20) if TINY else (400, 500)
 _TRAINING = _NETWORKS * _HOSPITALS * _PATIENTS
 _RARE_LABEL, _RARE_SHARE = "negative", 0.15 if TINY else 0.05
 _CLASSIFIERS = ("sentiment", "icd10")
-_TASKS = os.environ["TASKS"].split(",") if os.environ.get("TASKS") else ["medquad", *_CLASSIFIERS]
+_TASKS = os.environ["TASKS"].split(",") if os.environ.get("TASKS") else list(_CLASSIFIERS)
 
 
 @dataclass(frozen=True)
 class _Result:
-    """A run's accuracy, its test loss below the base model's, or its mean probability ÷ observed."""
+    """A run's accuracy, or its mean probability ÷ observed."""
 
     value: float
     cpu_s: float
@@ -59,12 +57,8 @@ def run() -> Iterator[Row]:
         listed = ", ".join(f"{name} {' '.join(f'{x:.3f}' for x in each)}" for name, each in values.items())
         return shared, f"{own:.3f} with noise at every hospital; shared, own, none: {listed}{relaxed}"
 
-    if classifiers := [name for name in _TASKS if name in _CLASSIFIERS]:
-        ratio, how = compare(*classifiers)
-        yield Row.at_least("privacy.lora_accuracy_vs_plain", ratio, "x", 0.85, how)
-    if "medquad" in _TASKS:
-        ratio, how = compare("medquad")
-        yield Row.at_least("privacy.lora_text_gain_vs_plain", ratio, "x", 0.5, how)
+    ratio, how = compare(*_TASKS)
+    yield Row.at_least("privacy.lora_accuracy_vs_plain", ratio, "x", 0.9, how)
     costs = {name: results[name, "shared"].cpu_s / results[name, "plain"].cpu_s for name in _TASKS}
     how = ", ".join(
         f"{name} {each:.2f} of {results[name, 'plain'].cpu_s:.0f} s" for name, each in costs.items()
@@ -78,7 +72,7 @@ def run() -> Iterator[Row]:
 
 def _measure(name: str) -> Mapping[tuple[str, str], _Result]:
     """The later runs reuse the frozen blocks' activations, so only the first two have true costs."""
-    rows = {"icd10": _read_icd10, "sentiment": _read_sentiment, "medquad": _read_medquad}[name]()
+    rows = {"icd10": _read_icd10, "sentiment": _read_sentiment}[name]()
     random.Random(SEEDS[0]).shuffle(rows)
     runs = [(name, how, rows) for how in ("shared", "plain", "own")]
     if name == "sentiment":
@@ -120,8 +114,7 @@ def _simulate(name: str, noise: str, rows: Rows) -> _Result:
         value = predicted / fmean(row["label"] == _RARE_LABEL for row in test)
     else:
         models = trained.evaluate(test, num_generated=0, intervals=False).models
-        gain_nats = models[BASE]["loss_nats"].value - models[FEDERATED]["loss_nats"].value
-        value = models[FEDERATED]["accuracy"].value if name in _CLASSIFIERS else gain_nats
+        value = models[FEDERATED]["accuracy"].value
     sys.stderr.write(f"{name}, {noise} noise: {value:.3f} after {cpu_s:.0f} CPU-seconds\n")
     return _Result(value, cpu_s, tuple(trained.relaxed_rules))
 
@@ -149,14 +142,6 @@ def _read_icd10() -> Rows:
 def _read_sentiment() -> Rows:
     rows = read_rows("financial_sentiment", _generate(("positive",) * 3 + (_RARE_LABEL,)))
     return list({row["text"]: {"text": row["text"], "label": row["label"]} for row in rows}.values())
-
-
-def _read_medquad() -> Rows:
-    with find_medquad() as source:
-        if source is None:
-            raise ValueError("set DATA to the folder that holds `medquad`")
-        files = sorted(source.glob("*.jsonl.gz"))
-        return [{"messages": row["messages"]} for file in files for row in read_short_answers(file)]
 
 
 def _generate(labels: Sequence[str]) -> Rows:

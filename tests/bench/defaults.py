@@ -105,6 +105,33 @@ def _measure_risks() -> Iterator[Row]:
     yield Row.at_most("defaults.risk_ratio_error", error, "", 0.2, f"5% events; ratios of {found}; {_HOW}")
 
 
+def _measure_unlike_risks() -> Iterator[Row]:
+    """Give a small network five times the risk of a large one, through its case mix or for like patients."""
+    ratios = {}
+    for cause, sicker, offset in (("case mix", 2, 0), ("site", 0, 2)):
+        rows = _make_risks("small", _SIZE // 2, sicker, offset) + _make_risks("large", 5 * _SIZE, 0, 0)
+        run = _simulate("stays", rows, SEEDS[0], site_column="site")
+        risk = fmean(row["probability_yes"] for row in run.predict(rows))
+        ratios[cause] = risk / fmean(row["label"] == "yes" for row in rows)
+    how = ", ".join(f"{cause} {each:.2f}" for cause, each in ratios.items())
+    error = max(abs(each - 1) for each in ratios.values())
+    yield Row.at_most("defaults.unlike_risk_ratio_error", error, "", 0.2, f"ratios of {how}; one seed")
+
+
+def _make_risks(site: str, count: int, sicker: float, offset: float) -> Rows:
+    rng = np.random.default_rng(count)
+    return [
+        {
+            "patient_id": f"{site}-{at}",
+            "site": site,
+            "age": round(55 + 10 * severity),
+            "lactate": round(rng.lognormal(0.3, 0.45), 1),
+            "label": "yes" if rng.logistic(severity + offset) > 4 else "no",
+        }
+        for at, severity in enumerate(rng.normal(sicker, 1, count))
+    ]
+
+
 def _measure_swapped() -> Iterator[Row]:
     noticed = {}
     for prevalence in (0.1, 0.2, 0.5):
@@ -172,7 +199,12 @@ def _measure_votes() -> Iterator[Row]:
     yield Row.at_most("defaults.aimed_accuracy_lost", accuracy - min(attacks.values()), "", 0.03, how)
 
 
-PARTS = {"risks": _measure_risks, "swapped": _measure_swapped, "votes": _measure_votes}
+PARTS = {
+    "risks": _measure_risks,
+    "unlike": _measure_unlike_risks,
+    "swapped": _measure_swapped,
+    "votes": _measure_votes,
+}
 
 
 def run() -> Iterator[Row]:

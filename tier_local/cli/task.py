@@ -113,7 +113,7 @@ def draft(
     ] = None,
     freeze_a: Annotated[
         bool,
-        typer.Option("--freeze-a", help="Train only LoRA's B in the last layer, as most private tasks do."),
+        typer.Option("--freeze-a", help="Train only LoRA's B in the last layer, as private classifiers do."),
     ] = False,
     public_texts: Annotated[
         Path | None,

@@ -139,7 +139,7 @@ def draft(
         one_row_per_person: States that no person has two rows, for data without a patient column.
         invented: States that `data` describes no real person. Five rows then suffice, any of their values
             may be copied, and `hospital_size` is 2,000 whatever their number.
-        patients: Those of all hospitals together, of whom a private extraction needs thousands. Default:
+        patients: Those of all hospitals together, which choose a private task's adapter. Default:
             those in `data`, or 6,000 if it is `invented`.
         private: Whether to train with differential privacy. Default: yes. Without it, each hospital has
             to waive differential privacy for its data set.
@@ -153,9 +153,9 @@ def draft(
         robust: Average only the majority of proposals that agree most. This hinders backdoors, but the model
             learns little from a network with unusual patients.
         blocks: Adapt only this many top blocks of a causal language model, which is much faster, but learns
-            less. The learning rate rises to make up for that, except for free text. Default: all.
-        freeze_a: Train only LoRA's B, in the last linear layer. A private task does, unless it extracts
-            JSON or has `blocks`.
+            less. The learning rate rises to make up for that. Default: all.
+        freeze_a: Train only LoRA's B, in the last linear layer. A private task does, unless it has
+            `blocks`, or writes text or JSON and has enough `patients`.
         public_texts: Texts (.txt) or records (.jsonl) to fit LoRA's A to. Never use patients' data.
             A frozen A is otherwise fitted to random texts.
         start_from: A PEFT folder or a run to continue from. It supplies the adapter's settings, and by

@@ -1,4 +1,4 @@
-"""The adapter of a private task that extracts JSON, and the patients that it needs.
+"""The adapter of a private task that writes text or extracts JSON, and the patients that it needs.
 
 The last layer cannot change what a model attends to, so it does not learn to copy from the prompt. The
 queries and values of all blocks do, as in the published recipes (microsoft/dp-transformers).
@@ -11,8 +11,8 @@ from contracts.task.defaults import DraftSettings
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.models.model_size import build_empty_model, recommend_learning_rate
 
-MIN_EXTRACTION_PATIENTS = 2000
-"""At ε = 8, in all hospitals together. ADR 0135 has the results by size."""
+_MIN_PATIENTS = 2000
+"""At ε = 8. ADR 0135 has the results by size."""
 _REFERENCE_EPSILON = 8
 _MAX_VALUES = 1_000_000
 """Each value gets noise. With shared noise it also crosses a hospital's link twice in every step."""
@@ -41,14 +41,20 @@ def suggest_attention_adapter(model: Path) -> DraftSettings:
     return {
         "adapter": {"rank": rank, "target_modules": list(targets) if targets else "all_linear"},
         "training": {"learning_rate": float(f"{rate:.2g}")},
+        # A refit of noisy factors has not been measured.
+        "aggregation": {"space": "factors"},
     }
+
+
+def count_needed_patients(epsilon: float) -> int:
+    """Return the patients that the attention adapter needs, in all hospitals together."""
+    # The noise grows about as 1 / ε. Less noise makes up for fewer patients only down to a few hundred.
+    return round(_MIN_PATIENTS * max(0.25, _REFERENCE_EPSILON / epsilon))
 
 
 def require_extraction_patients(patients: int, epsilon: float) -> None:
     """Raise `InvalidInputError` if the noise would leave an extraction with little or nothing to find."""
-    # The noise grows about as 1 / ε. Less noise makes up for fewer patients only down to a few hundred.
-    needed = round(MIN_EXTRACTION_PATIENTS * max(0.25, _REFERENCE_EPSILON / epsilon))
-    if patients < needed:
+    if patients < (needed := count_needed_patients(epsilon)):
         raise InvalidInputError(
             f"with differential privacy at ε = {epsilon:g}, an extraction needs about {needed:,} patients in "
             f"all hospitals together, but there are {patients:,}, from whom the model would learn to find "

@@ -75,6 +75,7 @@ from tier_local.learning.kinds.language.extraction import (
 from tier_local.learning.kinds.language.label_words import shorten_labels
 from tier_local.learning.kinds.language.layouts import Conversation, ConversationLayout
 from tier_local.learning.kinds.language.private_recipe import (
+    count_needed_patients,
     require_extraction_patients,
     suggest_attention_adapter,
 )
@@ -211,24 +212,25 @@ def suggest_settings(request: DraftRequest) -> DraftSettings:
     layouts, errors = _detect_layouts(request) if request.files else ({}, InputErrors())
     errors.raise_if_any()
     stats, rejected = _count_records(layouts, request)
-    if extracts := request.epsilon is not None and stats.is_extraction:
-        request = replace(request, freeze_a=False)
     if layouts:
         require_enough_patients(len(stats.records), rejected)
+    if adapts_attention := _should_adapt_attention(request, stats):
+        request = replace(request, freeze_a=False)
     settings = {
         **(_fit_records(request, model, layouts, stats) if layouts else _assume_chats(model, request.warn)),
         "columns": request.columns,
         "base_model": {"precision": "nf4" if is_quantized(config) else preset.precision},
         "training": {"gradient_checkpointing": preset.gradient_checkpointing},
     }
-    single_pass = request.epsilon is None and get_tags(get_setting(settings, "data.kind")).learns_free_text
+    writes = get_tags(get_setting(settings, "data.kind")).learns_free_text
+    single_pass = writes and not request.is_private
     rate = recommend_learning_rate(model, single_pass=single_pass)
     settings = merge_settings(
         settings, {"training": {"learning_rate": rate, "single_pass": single_pass or None}}
     )
     if request.blocks is not None:
         return merge_settings(settings, _adapt_top_blocks(model, request.blocks, rate))
-    if extracts:
+    if adapts_attention:
         return merge_settings(settings, suggest_attention_adapter(model))
     if not request.freeze_a:
         return settings
@@ -295,6 +297,14 @@ def _detect_layouts(request: DraftRequest) -> tuple[dict[RowFile, ConversationLa
     with errors.collect():
         require_known_patients(known, one_row_per_person=request.one_row_per_person)
     return layouts if len(layouts) == len(known) else {}, errors
+
+
+def _should_adapt_attention(request: DraftRequest, stats: _DatasetStats) -> bool:
+    """Return whether a private task writes, and has the patients for more than the last layer."""
+    if request.epsilon is None or not stats.records:
+        return False
+    has_patients = (request.patients or len(stats.records)) >= count_needed_patients(request.epsilon)
+    return stats.is_extraction or (has_patients and stats.labels() is None)
 
 
 def _adapt_top_blocks(model: Path, count: int, rate: float) -> DraftSettings:

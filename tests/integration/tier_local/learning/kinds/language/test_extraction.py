@@ -348,6 +348,23 @@ def test_a_private_extraction_adapts_the_attention_of_every_block(tmp_path):
     assert not task.has_outside_start
 
 
+@pytest.mark.parametrize(
+    ("distinct", "options", "is_deep"),
+    [
+        (40, {"patients": 2000}, True),
+        (40, {}, False),
+        (40, {"patients": 5000, "epsilon": 2}, False),
+        (40, {"patients": 5000, "freeze_a": True}, False),
+        (2, {"patients": 5000}, False),
+    ],
+)
+def test_private_text_adapts_the_attention_if_it_has_the_patients(tmp_path, distinct, options, is_deep):
+    rows = build_rows([f"Take {at % distinct} drops." for at in range(40)])
+    spec = draft(tmp_path, rows, private=None, **options).spec
+    assert (spec.adapter.layers_to_transform == "all", spec.adapter.freeze_a) == (is_deep, not is_deep)
+    assert not spec.training.single_pass
+
+
 @pytest.mark.parametrize(("options", "needed"), [({}, "2,000"), ({"patients": 5000, "epsilon": 2}, "8,000")])
 def test_too_few_patients_for_a_private_extraction_are_refused_before_the_download(tmp_path, options, needed):
     rows = build_rows([{"dose": at % 2} for at in range(40)])
