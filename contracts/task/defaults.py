@@ -118,9 +118,11 @@ def recommend_settings(given: DraftSettings, hospital_size: int) -> dict[str, An
             settings = merge_settings(settings, _recommend_for_private_scratch(given))
     else:
         settings["training"]["inner_rounds"] = fit_inner_rounds(given, settings["training"]["inner_rounds"])
-    if get_setting(given, "data.kind") in INTERCEPT_KINDS:
-        is_linear = get_setting(given, "data.options.hidden_sizes") == []
-        settings["training"]["pools_intercepts"] = is_linear or None
+    if (
+        get_setting(given, "data.kind") in INTERCEPT_KINDS
+        and get_setting(given, "data.options.hidden_sizes") == []
+    ):
+        settings["training"]["pools_intercepts"] = True
     if get_setting(given, "data.labels"):
         settings = merge_settings(settings, _recommend_for_labels(given))
         settings["tolerance"] = _recommend_tolerance(merge_settings(settings, given), hospital_size)

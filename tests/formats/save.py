@@ -90,8 +90,8 @@ def _build_hospital(home: Path) -> None:
     site.join(task, "stays")
     decode_success(site.request(task, "train"))
     withdraw(site.hospital, [], [], [], ["P0-1"], dry_run=False)
-    site.run("waive", "stays", "--yes")
     site.approve(changed(task.spec, name="without-noise", privacy=None), "stays")
+    site.run("waive", "stays", "--yes")
 
 
 def main() -> None:

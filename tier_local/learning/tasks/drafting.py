@@ -419,6 +419,8 @@ def _continue_from(
             changes["data"] |= earlier.data.model_dump(include={"expected_shares"}, exclude_unset=True)
         if earlier.training.averages_label_shares:
             changes["training"] = {"averages_label_shares": True}
+        if earlier.data.tags.generates_text and earlier.privacy and earlier.aggregation.space == "factors":
+            changes["aggregation"] = {"space": "factors"}
         if earlier.data.tags.generates_text and adapter["method"] == "full":
             # LoRA's rate would ruin the weights.
             changes["training"] = {"learning_rate": earlier.training.learning_rate}

@@ -163,6 +163,7 @@ def test_defaults_are_frozen() -> None:
         "Training.trainer_key_prefix": "",
         "Training.workflow": "fedavg",
         "TaskSpec.plugin": None,
+        "TaskSpec.author": None,
         "PTuning.encoder_hidden_size": 128,
         "Training.secure_aggregation": False,
         "Training.averages_label_shares": False,
