@@ -90,8 +90,8 @@ def _build_hospital(home: Path) -> None:
     site.join(task, "stays")
     decode_success(site.request(task, "train"))
     withdraw(site.hospital, [], [], [], ["P0-1"], dry_run=False)
-    site.approve(changed(task.spec, name="without-noise", privacy=None), "stays")
-    site.run("waive", "stays", "--yes")
+    waiver = site.hospital.get_protection("stays").describe_waiver().disclosure_digest
+    site.approve(changed(task.spec, name="without-noise", privacy=None), "stays", waiver)
 
 
 def main() -> None:

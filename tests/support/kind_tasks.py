@@ -80,13 +80,12 @@ class Site:
         is_per_record = task.spec.privacy is not None and task.spec.privacy.unit == "record"
         declared = ["--one-row-per-person"] if is_per_record else []
         self.run("dataset", file, *options, "--register", "--revoke-others", *declared)
-        if task.spec.privacy is None:
-            self.run("waive", dataset, "--yes")
-        self.approve(task.spec, dataset)
+        waiver = self.hospital.get_protection(dataset).describe_waiver().disclosure_digest
+        self.approve(task.spec, dataset, None if task.spec.privacy else waiver)
 
-    def approve(self, spec: TaskSpec, dataset: str = "default") -> None:
+    def approve(self, spec: TaskSpec, dataset: str = "default", waiver: str | None = None) -> None:
         grant = build_grant(dataset, 1000, get_args(GrantedUse), outside_weights=get_args(OutsideWeights))
-        approve_task(self.hospital, spec, grant)
+        approve_task(self.hospital, spec, grant, waiver=waiver)
 
     def deliver(self, spec: TaskSpec, model: bytes, digest: str | None = None) -> Meta:
         site = self.hospital.settings.site_file().model_copy(update={"progress_file": self.home / "progress"})

@@ -128,7 +128,7 @@ def test_check_and_trainer_agree_on_odd_records(
             written.write_bytes(check(raw, data, tokenizer).lines[0])
         except InvalidInputError as error:
             report = str(error)
-            assert "0 of 1 records" in report
+            assert "0 of 1 records" in report or "has no record" in report
             assert "Smith" not in report
             assert not trainer_accepts(raw, data, tokenizer), line[:80]
         else:

@@ -32,9 +32,9 @@ CREATE TABLE api_tokens (
 	issuers JSON NOT NULL, 
 	UNIQUE (secret_hash)
 );
-INSERT INTO "api_tokens" VALUES(1799508540,'the hub',NULL,1,'c6c1cea066b4679eb3d903cf304120ba1a9a55f3989c2a5acab6926f9b44418d','first admin','admin',NULL,NULL,1807284540,'[]');
-INSERT INTO "api_tokens" VALUES(1799508540,'the hub',NULL,2,'1012bd233e6f5d5193294d94ca0b6513bf996dd371d5a7dfefc3b3b2fabff458','first auditor','auditor',NULL,NULL,1807284540,'[]');
-INSERT INTO "api_tokens" VALUES(1799508540,'the hub',NULL,3,'6b5410611aed88596a01937faf552aa7d88db688556663ff3ac1c47c4393c839','coordinator','coordinator',NULL,NULL,1807284540,'[]');
+INSERT INTO "api_tokens" VALUES(1799523622,'the hub',NULL,1,'46769b3524b17a2481b64fd2c8d140a3aea43110ff45edd176c9063f29ee54c5','first admin','admin',NULL,NULL,1807299622,'[]');
+INSERT INTO "api_tokens" VALUES(1799523622,'the hub',NULL,2,'5be32235a83b68e9e85e72dbd6b9d33173932a44a6cc96c325daa52bc0c6eb40','first auditor','auditor',NULL,NULL,1807299622,'[]');
+INSERT INTO "api_tokens" VALUES(1799523622,'the hub',NULL,3,'162151cafdfc1a9dd2d28270a4c34866d17f792aa0bede6cb129d11406eafcb2','coordinator','coordinator',NULL,NULL,1807299622,'[]');
 CREATE TABLE audit_check (
 	begun_unix_s BIGINT NOT NULL, 
 	checked_rows BIGINT NOT NULL, 
@@ -72,11 +72,11 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1799508539,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'f41afbfba16f4d29bc88cc04c407978b',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0x5c8d93a703f786d3cbbedfc74e69b7f329c0ce4562c3800eb45f4ac095be52b4');
-INSERT INTO "audit_log" VALUES(2,1799508540,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'39ad6a84453a40b19daf84e266aa39a4',NULL,'0x5c8d93a703f786d3cbbedfc74e69b7f329c0ce4562c3800eb45f4ac095be52b4','0x33d40550b913535b5daf85cd7e092fd88947f1d66fa6f97e5eed913bfe209469');
-INSERT INTO "audit_log" VALUES(3,1799508540,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'3fddc200dd044c8d93dbea8cc9886592',NULL,'0x33d40550b913535b5daf85cd7e092fd88947f1d66fa6f97e5eed913bfe209469','0x36b414893aa87079106b115e82669ba3d79cdbd36a782fa839c224b89202daba');
-INSERT INTO "audit_log" VALUES(4,1799508540,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'b542e5b73c7547d790e83b857b620c47',NULL,'0x36b414893aa87079106b115e82669ba3d79cdbd36a782fa839c224b89202daba','0x80f3b63ffb43059db7be88f8fd162318a971e8d100ca3211148ad9593cc2adf2');
-INSERT INTO "audit_log" VALUES(5,1799508540,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'c9c4e4c8841d4be2941d43c7dcab4a83',NULL,'0x80f3b63ffb43059db7be88f8fd162318a971e8d100ca3211148ad9593cc2adf2','0x60ae060ce063b851c57281af75f865ea0b5e24e03dd89a17bb926eb898e72541');
+INSERT INTO "audit_log" VALUES(1,1799523622,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'bcdc4ecf13aa4656bd3654ee905ba14e',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0x1d2fbc59ce4f914d63a15f0509d31ea13d8698d1f27d1e1a9731dfa91d67d034');
+INSERT INTO "audit_log" VALUES(2,1799523622,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'e990dca54f4148d89f34a0afe7c78090',NULL,'0x1d2fbc59ce4f914d63a15f0509d31ea13d8698d1f27d1e1a9731dfa91d67d034','0xe335745e39625a4ae2ac63da65601e7ff634394bdf8904546d87ff1d87daf84a');
+INSERT INTO "audit_log" VALUES(3,1799523622,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'58a60c8d8af540a8813f5df7ee475afd',NULL,'0xe335745e39625a4ae2ac63da65601e7ff634394bdf8904546d87ff1d87daf84a','0xbe357f07bf2d767f61cb71e0c335c35c26a549229a8347a4eeafad4aa87d3c5f');
+INSERT INTO "audit_log" VALUES(4,1799523622,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'074bc8d66fca4300b164a4fada1092c5',NULL,'0xbe357f07bf2d767f61cb71e0c335c35c26a549229a8347a4eeafad4aa87d3c5f','0xab52b938d8568a485fa6fe725d195d998e30288539418c967b266f6557a83292');
+INSERT INTO "audit_log" VALUES(5,1799523624,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'9ffe0d059a74475ea96b742729c04c55',NULL,'0xab52b938d8568a485fa6fe725d195d998e30288539418c967b266f6557a83292','0x5a939e12e48daa9f9bbce7e09ad486a65e076177390fc1ee9f634b6016da6686');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -90,14 +90,14 @@ CREATE TABLE chain_blocks (
 	hash VARCHAR(66) NOT NULL, 
 	PRIMARY KEY (number)
 );
-INSERT INTO "chain_blocks" VALUES(1,'0x396081586438570420cda8127491d270a87f1735a97b09dae23e2eccec2af424');
-INSERT INTO "chain_blocks" VALUES(2,'0x8904ab6d8a35e1aad5a1a79c1a39703f420c0b0efac05843c095fb9b2c1d9ac9');
-INSERT INTO "chain_blocks" VALUES(3,'0x896d5beed4d85c53271e417b6c58a360f90ffcfece13319915ee086418771b2f');
-INSERT INTO "chain_blocks" VALUES(4,'0x8a7bbf04c4f61af028ffd8606f7e1339f1263b45704f17f2d9818cf0ae78968c');
-INSERT INTO "chain_blocks" VALUES(5,'0x1abbe665c6488255f42915f91d3e4f2c0decf173ee7145590f90db98f2587591');
-INSERT INTO "chain_blocks" VALUES(6,'0x83d1fe393ba430cf4922c07ae92414d4bcd76e568b2e4c9c848bd3d7029fdd28');
-INSERT INTO "chain_blocks" VALUES(7,'0xe0d67274d594fa4fc348de40201d42454b1689a728711f6296741249f4abc00f');
-INSERT INTO "chain_blocks" VALUES(8,'0x421b7cb886a5d8dafdec8d01fb552be68d908ca2098d88ab743a949097b35f87');
+INSERT INTO "chain_blocks" VALUES(1,'0xa4f47cf2fc81aeb61ebe6f913d682e8830149025b237c570d63a3bee499c8936');
+INSERT INTO "chain_blocks" VALUES(2,'0x7ffa5deca08254c9c725114ea82443ff0b5e649aa7e2dea4df755087e048d7ee');
+INSERT INTO "chain_blocks" VALUES(3,'0x52de8918456b5b9f83c764a387134f1e4f1705594f2d417601626a1433dd104c');
+INSERT INTO "chain_blocks" VALUES(4,'0x5f02c4c90656cc427b5790199de401f6904a2dd04ee71f800822b96d9fc20b9d');
+INSERT INTO "chain_blocks" VALUES(5,'0xd5c92b996b4210dcefd792b2777f2cdca0c2dbceae40eb5bccd55053d1145a73');
+INSERT INTO "chain_blocks" VALUES(6,'0xe7167ac6fa7d34d8bab3394c1aea4a6c52cc82d8c9391d287f493f758147ce5b');
+INSERT INTO "chain_blocks" VALUES(7,'0x5b9dea251d3dbab8262449bd3ad276622bf0bb9eb6252d64e0446105f29ea9f8');
+INSERT INTO "chain_blocks" VALUES(8,'0x84e55e99ab57707671a4c147b0639be602d31bf846f0e4e06ee2723d3b0e75e2');
 CREATE TABLE chain_cursor (
 	id BIGINT NOT NULL, 
 	number BIGINT NOT NULL, 
@@ -107,7 +107,7 @@ CREATE TABLE chain_cursor (
 	final_number BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-INSERT INTO "chain_cursor" VALUES(1,8,'0x421b7cb886a5d8dafdec8d01fb552be68d908ca2098d88ab743a949097b35f87','0xe0d67274d594fa4fc348de40201d42454b1689a728711f6296741249f4abc00f',1799508540,8);
+INSERT INTO "chain_cursor" VALUES(1,8,'0x84e55e99ab57707671a4c147b0639be602d31bf846f0e4e06ee2723d3b0e75e2','0x5b9dea251d3dbab8262449bd3ad276622bf0bb9eb6252d64e0446105f29ea9f8',1799523624,8);
 CREATE TABLE chain_documents (
 	kind VARCHAR(20) NOT NULL, 
 	"key" VARCHAR(100) NOT NULL, 
@@ -117,7 +117,7 @@ CREATE TABLE chain_documents (
 	PRIMARY KEY (kind, "key", block)
 );
 INSERT INTO "chain_documents" VALUES('council','',1,2,'{"changed_block":1,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":null,"pay_weights_percent":{}}');
-INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":"0x274c96a3c78F8b61E6dEa4A2AC0953C482F95DFF","pay_weights_percent":{}}');
+INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":"0x6c65537c17C3Ca4767dCb6f04e4CFA380EB435C1","pay_weights_percent":{}}');
 CREATE TABLE chain_labels (
 	label VARCHAR(20) NOT NULL, 
 	value VARCHAR(100) NOT NULL, 
@@ -191,8 +191,8 @@ CREATE TABLE event_stream (
 	node VARCHAR(42), 
 	facts JSON NOT NULL
 );
-INSERT INTO "event_stream" VALUES(1,1799508541,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
-INSERT INTO "event_stream" VALUES(2,1799508541,'council.helper_named',NULL,NULL,NULL,'{"helper": "0x274c96a3c78F8b61E6dEa4A2AC0953C482F95DFF"}');
+INSERT INTO "event_stream" VALUES(1,1799523625,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
+INSERT INTO "event_stream" VALUES(2,1799523625,'council.helper_named',NULL,NULL,NULL,'{"helper": "0x6c65537c17C3Ca4767dCb6f04e4CFA380EB435C1"}');
 CREATE TABLE flower_runs (
 	id INTEGER NOT NULL, 
 	task BIGINT NOT NULL, 
@@ -447,32 +447,32 @@ CREATE TABLE worker_lease (
 	expires_unix_s BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-CREATE INDEX ix_audit_log_task ON audit_log (task);
-CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
-CREATE INDEX ix_audit_log_node ON audit_log (node);
 CREATE INDEX ix_audit_log_principal ON audit_log (principal);
-CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
+CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
+CREATE INDEX ix_audit_log_task ON audit_log (task);
+CREATE INDEX ix_audit_log_node ON audit_log (node);
 CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
+CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
 CREATE INDEX ix_grants_token ON grants (token);
 CREATE UNIQUE INDEX ix_chain_documents_current ON chain_documents (kind, "key") WHERE replaced_block IS NULL;
 CREATE INDEX ix_chain_documents_replaced ON chain_documents (replaced_block) WHERE replaced_block IS NOT NULL;
 CREATE INDEX ix_chain_documents_block ON chain_documents (block);
 CREATE INDEX ix_chain_labels_block ON chain_labels (block);
 CREATE INDEX ix_chain_labels_key ON chain_labels (label, "key");
-CREATE INDEX ix_outbox_block_number ON outbox (block_number);
-CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
-CREATE INDEX ix_outbox_status ON outbox (status);
 CREATE INDEX ix_outbox_round ON outbox (task, round);
+CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
 CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
+CREATE INDEX ix_outbox_block_number ON outbox (block_number);
+CREATE INDEX ix_outbox_status ON outbox (status);
 CREATE INDEX ix_transactions_slot ON transactions (sender, nonce);
 CREATE INDEX ix_event_stream_round ON event_stream (task, round);
 CREATE INDEX ix_enrolments_node ON enrolments (node);
 CREATE INDEX ix_withdrawals_node ON withdrawals (node);
-CREATE INDEX ix_idempotency_keys_claimed_unix_s ON idempotency_keys (claimed_unix_s);
 CREATE INDEX ix_idempotency_keys_account ON idempotency_keys (account);
+CREATE INDEX ix_idempotency_keys_claimed_unix_s ON idempotency_keys (claimed_unix_s);
 CREATE INDEX ix_flower_runs_round ON flower_runs (task, round);
-CREATE INDEX ix_sessions_token ON sessions (token);
 CREATE INDEX ix_sessions_user ON sessions (user);
+CREATE INDEX ix_sessions_token ON sessions (token);
 CREATE INDEX ix_passkeys_user ON passkeys (user);
 DELETE FROM "sqlite_sequence";
 INSERT INTO "sqlite_sequence" VALUES('api_tokens',3);
