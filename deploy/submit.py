@@ -30,7 +30,7 @@ app = CommandGroup(translate_local_errors)
 def submit(
     task: Annotated[Path, typer.Argument(help="A draft, such as task.toml, or a folder that --out wrote.")],
     name: Annotated[
-        str | None, typer.Option(help="Replace the draft's name: lowercase letters, digits and hyphens.")
+        str | None, typer.Option(help="Replace the draft's name: letters, digits and hyphens.")
     ] = None,
     purpose: Annotated[
         str | None, typer.Option(help="Replace its purpose: one sentence on what the model is for.")

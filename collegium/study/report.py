@@ -10,6 +10,7 @@ from itertools import islice
 from jinja2 import Environment, PackageLoader, StrictUndefined, Template
 
 from collegium.study.plots import CurvePlots, Forest
+from contracts.api.models import NetworkReportResponse
 from contracts.api.statistics import MAX_FEATURES
 from contracts.task import TaskSpec
 from contracts.task.data import get_label_shares, predicts_risk
@@ -69,6 +70,8 @@ class Study:
         epsilon_spent: By network, the highest ε that one of its hospitals reports to have spent.
         warnings: What readers must know first, such as relaxed rules or withdrawn consent.
         coefficients: The rows of a linear model's `coefficients.csv`, if they are known.
+        trainers: For each network with an accepted update in the model, its last training report, or None.
+            None if the networks are unknown.
     """
 
     spec: TaskSpec
@@ -81,6 +84,7 @@ class Study:
     epsilon_spent: Mapping[str, float] = field(default_factory=dict)
     warnings: Sequence[str] = ()
     coefficients: Sequence[Mapping[str, object]] = ()
+    trainers: Sequence[NetworkReportResponse | None] | None = None
 
     def render(self) -> str:
         """Return the report as an HTML document without scripts or links to other files."""

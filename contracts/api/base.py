@@ -25,6 +25,7 @@ Amount = Annotated[
 AddressText = Annotated[str, Field(pattern=r"^0x[0-9a-fA-F]{40}$")]
 """An address, checked for its format only. Checksums cost a hash each, and a round lists hundreds."""
 Name = Annotated[str, Field(pattern=r"^[A-Za-z0-9][A-Za-z0-9 ._\-]{0,99}$")]
+"""A hospital's name in its network, which is also in its certificate."""
 StrictInteger = Annotated[int, Field(strict=True)]
 """An integer that rejects `true` and `"1"`."""
 NonNegativeInt = Annotated[StrictInteger, Field(ge=0, lt=1 << 63)]

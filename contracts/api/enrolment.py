@@ -2,8 +2,9 @@
 
 from typing import Literal
 
-from contracts.api.base import Name, ResponseModel
+from contracts.api.base import ResponseModel
 from contracts.digests import Digest
+from contracts.names import DisplayName
 from contracts.protocol.messages import Enrolment
 
 EnrolmentStatus = Literal["pending", "approved", "refused", "ended"]
@@ -13,7 +14,7 @@ class InviteResponse(ResponseModel):
     """A new invite. `secret` is shown only once; send it to the network over a private channel."""
 
     id: int
-    network: Name
+    network: DisplayName
     group: int
     expires_unix_s: int
     secret: str

@@ -12,6 +12,7 @@ from pydantic import BaseModel, ConfigDict, Field, PositiveInt
 
 from contracts.api.base import AddressText, Name, NonNegativeInt, ResponseModel, StrictInteger
 from contracts.digests import Digest
+from contracts.names import DisplayName
 from contracts.protocol.terms import MAX_ROUNDS, Terms, format_unix_time
 
 MAX_SITES = 100
@@ -177,7 +178,7 @@ class Wait(LifecycleModel):
     """For whom a task waits, why and since when. `name` is that of a hospital or a network."""
 
     party: Party
-    name: Name | None = None
+    name: DisplayName | None = None
     cause: WaitCause
     since_unix_s: UnixSeconds
 

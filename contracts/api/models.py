@@ -4,10 +4,11 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from contracts.api.base import Name, ResponseModel
+from contracts.api.base import ResponseModel
 from contracts.api.nodes import PrivacySpentResponse
 from contracts.api.rounds import VoterMetric
 from contracts.api.status import Privacy
+from contracts.names import DisplayName
 from contracts.verdict import TrivialVerdict, name_trivial
 
 _Count = Annotated[int, Field(ge=0, lt=1 << 53)]
@@ -35,7 +36,7 @@ class ArtifactResponse(ResponseModel):
 class NetworkReportResponse(ResponseModel):
     """A network's own training report. No other party can verify these metrics."""
 
-    network: Name
+    network: DisplayName
     sites: _Count
     records: _Count
     steps_per_site: _Count

@@ -45,7 +45,7 @@ class AuditEntry(LogModel):
     node: Address | None = None
     outcome: AuditOutcome
     reason: ShortText | None = None
-    """The error code of a refusal, or for a restore, which rows were lost."""
+    """The error code of a refusal, the name of what was changed, or for a restore, which rows were lost."""
     correlation_id: ShortText
     body_digest: Digest | None = None
     """SHA-256 of the request body. None if the body may contain a guessable secret."""

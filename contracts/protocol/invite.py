@@ -9,8 +9,8 @@ from typing import Annotated, Literal, Self
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from contracts.errors import ProtocolError
+from contracts.names import DisplayName
 from contracts.protocol.deployment import Deployment, raise_for_other_version
-from contracts.protocol.messages import NetworkName
 from contracts.sanitize import describe_validation_error
 
 HttpUrl = Annotated[str, Field(pattern=r"^https?://[^/\s:]\S*$")]
@@ -29,7 +29,7 @@ class Invite(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid", hide_input_in_errors=True)
 
     format: Literal["collegium.invite/1"] = "collegium.invite/1"
-    network: NetworkName
+    network: DisplayName
     secret: Annotated[str, Field(min_length=1, max_length=200, repr=False)]
     hub_url: HttpUrl
     hub_ca: Annotated[str | None, Field(min_length=1)] = None

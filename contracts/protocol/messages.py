@@ -22,6 +22,7 @@ from pydantic import (
 
 from contracts.digests import Digest, format_digest
 from contracts.errors import InvalidMessageError
+from contracts.names import DisplayName
 from contracts.protocol.abi import CONTRACT_VERSION
 from contracts.protocol.codec import abi_encode
 from contracts.protocol.signatures import (
@@ -71,7 +72,6 @@ Context = Annotated[str, StringConstraints(pattern=r"^0x[0-9a-f]{32}$")]
 GroupNumber = Annotated[int, Field(ge=1, lt=1 << 64)]
 Nonce = Annotated[int, Field(ge=0, lt=1 << 256)]
 ChainSeconds = Annotated[int, Field(ge=0, lt=1 << 64)]
-NetworkName = Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9][A-Za-z0-9 ._\-]{0,99}$")]
 FlowerKey = Annotated[
     str, StringConstraints(pattern=r"^ecdsa-sha2-nistp(256|384|521) [A-Za-z0-9+/]{40,400}={0,2}$")
 ]
@@ -299,7 +299,7 @@ class Enrolment(SignedMessage):
     STRUCT = "address node,address signer,string network,string flowerKey,bytes32 certificate,bytes32 invite"
 
     signer: Address
-    network: NetworkName
+    network: DisplayName
     flower_key: FlowerKey | Literal[""]
     """Empty if the network has no SuperNode key yet."""
     certificate: Digest

@@ -58,7 +58,7 @@ _HEADER = f"""\
 # Before you submit it, choose a name and add `purpose = "{PLACEHOLDER_PURPOSE}"`.
 # Add `author = "your name and institution"` too. Hospitals read all three."""
 _COMMENTS = {
-    "name": 'lowercase letters, digits and "-"',
+    "name": 'letters, digits and "-"',
     "hospital_size": "records at a typical hospital (patients, if ε protects them); sets the defaults",
     "tolerance": "voters refuse a proposal if a step towards it raises the loss by more nats than this",
     "aggregation.rule": "how the accepted proposals are combined",

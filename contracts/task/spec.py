@@ -19,6 +19,7 @@ from contracts.aggregation.factors import validate_lora_shapes
 from contracts.aggregation.spec import COORDINATE_WISE_RULES, AggregationRule, get_weighting
 from contracts.digests import Digest, sha256_digest
 from contracts.errors import InvalidTaskSpecError
+from contracts.names import TaskName
 from contracts.protocol.terms import (
     DEFAULT_TERMS,
     MAX_ROUNDS,
@@ -83,8 +84,8 @@ class TaskSpec(SpecModel):
         alias="schema"
     )
     """The format's version."""
-    name: Annotated[str, Field(pattern=r"^[a-z0-9][a-z0-9\-]{0,63}$")]
-    """The task's name: up to 64 lowercase letters, digits and hyphens."""
+    name: TaskName
+    """The task's name: up to 64 letters, digits and hyphens."""
     purpose: Annotated[str, Field(min_length=1, max_length=300, pattern=r"^[^\x00-\x1f\x7f]*$")] | None = None
     """A one-line description of what the model is for. A hub creates no task without it."""
     author: Annotated[str, Field(min_length=1, max_length=200, pattern=r"^[^\x00-\x1f\x7f]*$")] | None = None

@@ -180,6 +180,7 @@ class NetworkResult(ResponseModel):
 
     sites: int
     external_sites: int
+    untested_sites: int = Field(0, exclude_if=not_)
     absent_sites: dict[Absence, int]
     result: CohortResult
     hospitals: dict[str, CohortResult]
@@ -204,6 +205,7 @@ class Validation(ResponseModel):
 
     `external_sites` counts the `sites` that only validate. If they are in networks of their own, `roles` has
     the `internal` and the `external` results. With `has_noise`, every count and metric carries privacy noise.
+    `untested_sites` counts the `sites` that have too few test patients to report any.
     `cohort` describes all records of the hospitals that it counts. Nobody can verify a report, so no
     prediction depends on this result, and `influence` shows how much of it rests on one network.
     """
@@ -212,6 +214,7 @@ class Validation(ResponseModel):
     model_digest: Digest
     sites: int
     external_sites: int
+    untested_sites: int = Field(0, exclude_if=not_)
     absent_sites: dict[Absence, int]
     has_noise: bool = False
     overall: CohortResult
@@ -277,6 +280,7 @@ class Validation(ResponseModel):
             model_digest=model_digest,
             sites=sites,
             external_sites=external_sites,
+            untested_sites=sum(each.sites - each.tested_sites for each in counted.values()),
             absent_sites=sum((Counter(each.absent_sites) for each in reports.values()), Counter()),
             has_noise=overall.total.has_noise,
             overall=compute_pool(overall, parts),
@@ -288,6 +292,7 @@ class Validation(ResponseModel):
                 name: NetworkResult(
                     sites=each.statistics.sites,
                     external_sites=each.statistics.external_sites,
+                    untested_sites=each.statistics.sites - each.statistics.tested_sites,
                     absent_sites=each.absent_sites,
                     result=compute(each.statistics.test, *count_sites([name])),
                     hospitals={
@@ -302,6 +307,17 @@ class Validation(ResponseModel):
                 for column, groups in pool_subgroups(counted, metric).items()
             },
             cohort=CohortCounts.from_source(DatasetStatistics.total(cohorts)) if cohorts else None,
+        )
+
+    def count_tested_sites(self, role: str | None = None) -> int:
+        """Return the number of hospitals whose patients are in `overall`, or in one of the `roles`."""
+        if role not in self.roles:
+            return self.sites - self.untested_sites
+        outlier = self.influence.network if self.influence and self.influence.is_left_out else None
+        return sum(
+            each.sites - each.untested_sites
+            for name, each in self.networks.items()
+            if name != outlier and bool(each.external_sites) == (role == "external")
         )
 
     def __str__(self) -> str:
@@ -338,6 +354,8 @@ class Validation(ResponseModel):
         if (comparison := self.overall.comparison) and comparison.verdict != "better":
             yield sanitize_line(comparison.describe())
         yield f"{self.sites} hospital(s), of which {self.external_sites} only validate; 95% intervals"
+        if self.untested_sites:
+            yield f"{self.untested_sites} of them reported no test patients, because they have too few"
         if each := self.influence:
             network, with_it = (
                 sanitize_line(each.network),
@@ -361,4 +379,4 @@ class Validation(ResponseModel):
             cause = ", by the task's hospital_size" if self.has_noise else ""
             yield f"too few test patients or events for any metric{cause}: add hospitals that only validate"
         elif any(metrics - each.metrics.keys() for _, each in self._list_cohorts()):
-            yield "-: too few patients or events for a value of its own; they count in the overall ones"
+            yield "-: too few patients or events for a value of its own; those shown count overall"

@@ -165,10 +165,12 @@ class ValidationStatistics(_Report):
 
     `test` covers patients who neither trained nor voted, and `subgroups` divides them by column and group.
     `external_sites` counts the `sites` that only validate, all of whose patients are test patients.
+    `untested_sites` counts those that have too few to report any.
     """
 
     sites: _Sites
     external_sites: _Sites = 0
+    untested_sites: _Sites = Field(0, exclude_if=not_)
     test: CohortStatistics
     subgroups: Annotated[dict[_Text, _Groups], Field(max_length=8), _CLOSED] = {}
 
@@ -180,12 +182,18 @@ class ValidationStatistics(_Report):
             return {name: value for name, value in fields.items() if name != "heldout"}
         return fields
 
+    @property
+    def tested_sites(self) -> int:
+        """The number of hospitals whose patients are in `test`."""
+        return max(0, self.sites - self.untested_sites) if self.test.risks or self.test.metrics else 0
+
     @classmethod
     def total(cls, parts: Sequence[Self]) -> "ValidationStatistics":
         """Add up the results of several hospitals or networks. The sum may exceed the limits of a report."""
         return cls.model_construct(
             sites=sum(each.sites for each in parts),
             external_sites=sum(each.external_sites for each in parts),
+            untested_sites=sum(each.sites - each.tested_sites for each in parts),
             test=CohortStatistics.total([each.test for each in parts]),
             subgroups=_total_by_key(
                 (each.subgroups for each in parts), lambda each: _total_by_key(each, CohortStatistics.total)

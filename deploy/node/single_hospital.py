@@ -9,6 +9,7 @@ from collegium.common.machine.installation import Installation
 from collegium.common.machine.operations.commands import LocalCaller
 from collegium.common.machine.units import SYSTEM_UNIT_FOLDER, write_units
 from collegium.common.system.settings_file import update_setting
+from contracts.names import slugify
 from deploy.node.setup import certify_local_hospital
 from tier_global.node.config import NodeConfig
 from tier_local.common.network import RESERVED_SITE_NAMES, SITE_NAME_PATTERN
@@ -30,7 +31,7 @@ WantedBy=multi-user.target
 
 def derive_site_name(network: str) -> str:
     """Return the network's name in the form of a site's name, or `hospital` if it has no such form."""
-    name = re.sub("[^a-z0-9]+", "-", network.lower()).strip("-")[:40]
+    name = slugify(network)[:40]
     is_usable = re.fullmatch(SITE_NAME_PATTERN, name) and name not in {*RESERVED_SITE_NAMES, "localhost"}
     return name if is_usable else "hospital"
 

@@ -1,8 +1,12 @@
 """Database queries for the append-only audit log."""
 
+import re
+import unicodedata
 from dataclasses import dataclass
+from typing import Any
 
 from sqlalchemy import ColumnElement, or_, select
+from sqlalchemy.orm import InstrumentedAttribute
 
 from collegium.common.access.audit_log import AuditLog, AuditLogRow
 from contracts.audit.log import AuditRow
@@ -63,10 +67,6 @@ class AuditRepository(AuditLog):
         return list(map(AuditLogRow.to_row, self._session.scalars(query)))
 
     def _has_text(self, text: str, filters: AuditFilter) -> ColumnElement[bool]:
-        # SQLite's LIKE is already case-insensitive, and lower() would triple the time.
-        is_sqlite = self._session.get_bind().dialect.name == "sqlite"
-        pattern = "%" + text.replace("/", "//").replace("%", "/%").replace("_", "/_") + "%"
-        pattern = pattern.replace(" ", "_")  # match any character: the dashboard shows codes with spaces
         # There are few operations, so match them here instead of with a pattern on every row.
         part = text.lower().replace(" ", "_")
         operations = (each for each in (*ALLOWED, *OPEN_OPERATIONS) if part in each.lower())
@@ -75,9 +75,21 @@ class AuditRepository(AuditLog):
             *([AuditLogRow.node.in_(filters.matching_nodes)] if filters.matching_nodes else []),
             *([AuditLogRow.task.in_(filters.matching_tasks)] if filters.matching_tasks else []),
         )
-        columns = (AuditLogRow.principal, AuditLogRow.reason)
-        parts = ((column.like if is_sqlite else column.ilike)(pattern, escape="/") for column in columns)
-        return or_(*parts, AuditLogRow.correlation_id == text, *named)
+        operators = [f"operator of {each}" for each in filters.matching_nodes]
+        parts = (self._contains(column, text) for column in (AuditLogRow.principal, AuditLogRow.reason))
+        return or_(*parts, AuditLogRow.principal.in_(operators), AuditLogRow.correlation_id == text, *named)
+
+    def _contains(self, column: InstrumentedAttribute[Any], text: str) -> ColumnElement[bool]:
+        """Match a text in any case. A space matches any character: the dashboard shows codes with spaces."""
+        is_sqlite = self._session.get_bind().dialect.name == "sqlite"
+        if not text.isascii():
+            # LIKE folds only ASCII in SQLite, and in PostgreSQL's C locale.
+            cases = ({each, each.lower()[0], each.upper()[0]} for each in unicodedata.normalize("NFC", text))
+            pattern = "".join("." if " " in each else f"({'|'.join(map(re.escape, each))})" for each in cases)
+            return column.regexp_match(pattern)
+        pattern = "%" + text.replace("/", "//").replace("%", "/%").replace("_", "/_").replace(" ", "_") + "%"
+        # SQLite's LIKE is already case-insensitive, and lower() would triple the time.
+        return (column.like if is_sqlite else column.ilike)(pattern, escape="/")
 
     def has_entry(self, operation: str, body_digest: str) -> bool:
         """Return whether the audit log has a successful `operation` whose request body had this digest."""

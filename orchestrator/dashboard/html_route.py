@@ -70,16 +70,29 @@ class PageError:
     field: str | None = None
     groups: tuple[int, ...] = ()
     """For a wrong check number, the positions of the digit groups that differ, from 1."""
+    rule: str | None = None
+    """What the field violates. If it has a translated message, that replaces `detail`."""
+    limit: int | None = None
 
     @classmethod
     def from_error(cls, error: ApiError | ProtocolError | ValidationError) -> Self:
         """Convert an exception to an error to show on a page; of several validation errors, use the first."""
         if isinstance(error, ValidationError):
             first = error.errors()[0]
-            return cls("invalid_field", first["msg"], str(first["loc"][0]) if first["loc"] else None)
-        message = str(error)
+            field = str(first["loc"][0]) if first["loc"] else None
+            return cls("invalid_field", first["msg"], field, (), first["type"], _find_limit(error))
         field, groups = getattr(error, "field", None), tuple(getattr(error, "groups", ()))
-        return cls(error.code, f"{message[:1].upper()}{message[1:]}.", field, groups)
+        rule, limit, message = getattr(error, "rule", None), getattr(error, "limit", None), str(error)
+        if isinstance(cause := error.__cause__, ValidationError):
+            rule, limit = cause.errors()[0]["type"], _find_limit(cause)
+        # The API's messages start with the field's path, which a form shows by highlighting it.
+        if (match := re.match(r"(terms\.)?(\w+): ", message)) and (match[1] or match[2] == field):
+            field, message = match[2], message[match.end() :]
+        return cls(error.code, f"{message[:1].upper()}{message[1:]}.", field, groups, rule, limit)
+
+
+def _find_limit(error: ValidationError) -> int | None:
+    return next((each for each in error.errors()[0].get("ctx", {}).values() if type(each) is int), None)
 
 
 class HtmlRoute(APIRoute):

@@ -15,12 +15,13 @@ from pydantic import ConfigDict, Field, StrictBool
 from sqlalchemy import delete, select
 
 from collegium.common.system.files import atomic_writer
-from collegium.common.web.audit_context import audit_as, build_local_context
+from collegium.common.web.audit_context import audit_as, build_local_context, set_audit_subject
 from collegium.common.web.errors import ConflictError, NotAllowedError, NotFoundError, UnprocessableError
 from collegium.common.web.keyset import Key, Page
 from collegium.common.web.tokens import require_within_lifetime
-from contracts.api.base import Name, StrictInteger
+from contracts.api.base import StrictInteger
 from contracts.api.identity import Role, TokenResponse, TokenSecretResponse
+from contracts.names import DisplayName
 from contracts.protocol.messages import Address
 from orchestrator.common.batcher import Batcher
 from orchestrator.common.clock import WallClock
@@ -59,7 +60,7 @@ class TokenCreateRequest(Body):
         },
     )
 
-    name: Name
+    name: DisplayName
     role: Role
     node: Address | None = Field(default=None, description="the node of an operator; nobody else has one")
     operations: Annotated[tuple[OperationId, ...], Field(min_length=1, max_length=_MAX_OPERATIONS)] | None = (
@@ -118,6 +119,7 @@ class TokenService:
         _require_within(caller, request.role, request.node, request.operations)
         if request.operations is None or not readable.issuperset(request.operations):
             _require_no_longer(caller, self.clock.now_unix_s() + request.ttl_s)
+        set_audit_subject(request.name, node=request.node)
         with self.database.write() as unit:
             issuers = self._authorize_change(unit, caller)
             revocation.require_not_dismissed(unit, request.node)
@@ -170,6 +172,7 @@ class TokenService:
         with self.database.write() as unit:
             issuers = self._authorize_change(unit, caller)
             record = _owned(unit, caller, token)
+            set_audit_subject(record.name, node=record.node)
             if record.signer is not None:
                 raise NotAllowedError("this token came from signing in with a key: sign in again")
             lifetime_s = record.expires_unix_s - record.created_unix_s
@@ -194,6 +197,7 @@ class TokenService:
         with self.database.write() as unit:
             self._authorize_change(unit, caller)
             record = _owned(unit, caller, token)
+            set_audit_subject(record.name, node=record.node)
             revocation.LINEAGE.revoke(unit, record, keep=revocation.load_own_sign_in(unit, caller))
 
     def authenticate(self, token: str) -> Principal | None:

@@ -8,10 +8,11 @@ from pydantic import Field
 from sqlalchemy import delete, select
 
 from collegium.common.access.single_sign_on import OidcIdentity
-from collegium.common.web.audit_context import set_audit_caller
+from collegium.common.web.audit_context import set_audit_caller, set_audit_subject
 from collegium.common.web.errors import ConflictError, NotAllowedError, NotFoundError, UnprocessableError
 from collegium.common.web.keyset import Key, Page
 from contracts.api.identity import TicketResponse, UserResponse
+from contracts.names import DisplayName
 from contracts.protocol.messages import Address
 from orchestrator.chain.projection.lookups import require_node
 from orchestrator.common.clock import WallClock
@@ -26,9 +27,7 @@ from orchestrator.web.bodies import Body
 
 MAX_USERS = 1_000
 """Limit on passkey users. Single sign-on users are not limited."""
-_LETTERS = "A-Za-z0-9À-ÖØ-öø-ž"
-UserName = Annotated[str, Field(pattern=rf"^[{_LETTERS}][{_LETTERS} ._'\-]{{0,79}}$")]
-"""Latin letters only, so that nobody can imitate another name in the audit log with lookalike characters."""
+UserName = Annotated[DisplayName, Field(max_length=80)]
 
 
 class UserCreateRequest(Body):
@@ -55,6 +54,7 @@ class UserService:
             NotFoundError: The node does not exist.
             ConflictError: The name is taken, or there are too many users.
         """
+        set_audit_subject(request.name, node=request.node)
         self._require_trust(caller)
         if (request.role == "operator") != (request.node is not None):
             raise UnprocessableError("node is required for operators, and not allowed for other roles")
@@ -84,7 +84,9 @@ class UserService:
         """Remove a user, and revoke every credential that they hold or created. Raises NotFoundError."""
         with self.database.write() as unit:
             keep = [] if caller.user == user else revocation.load_own_sign_in(unit, caller)
-            revocation.LINEAGE.revoke(unit, _load_user(unit, user), keep=keep)
+            record = _load_user(unit, user)
+            set_audit_subject(record.name, node=record.node)
+            revocation.LINEAGE.revoke(unit, record, keep=keep)
 
     def remove_passkey(self, caller: Principal, user: int, passkey: int) -> None:
         """Revoke a passkey, everything derived from it, and the user's sessions other than the caller's.
@@ -102,6 +104,7 @@ class UserService:
             is_meant = record is not None and record.user == user
             if record is None or not is_meant or (caller.role != "admin" and caller.user != user):
                 raise NotFoundError(f"there is no passkey {passkey}")
+            set_audit_subject(_load_user(unit, user).name)
             keep = revocation.load_own_sign_in(unit, caller)
             own = unit.get(SessionRecord, caller.session) if caller.user == user else None
             if own is not None:
@@ -195,6 +198,7 @@ class UserService:
         self, unit: UnitOfWork, record: UserRecord, token: int | None, issuers: Sequence[str]
     ) -> TicketResponse:
         """Create a link that, like its session, is revoked with the token that requested it."""
+        set_audit_subject(record.name, node=record.node)
         now_unix_s = self.clock.now_unix_s()
         holder = replace(record.holder("link", now_unix_s + SESSION_S), token=token)
         return add_link(unit, holder, now_unix_s, sorted({*issuers, revocation.LINEAGE.format_label(record)}))

@@ -27,6 +27,7 @@ Activity = Literal[
     "waiting",
     "ready",
     "not_training",
+    "receiving",
     "finished",
     "connected",
     "member",
@@ -43,6 +44,7 @@ _BY_CAUSE: Mapping[str, Activity] = {
     "hospitals_refused": "refused",
     "notice_period": "waiting",
     "statistics_only": "not_training",
+    "undelivered": "receiving",
 }
 """The waits that have an activity of their own. Any other is `blocked`."""
 

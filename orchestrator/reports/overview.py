@@ -10,6 +10,7 @@ from contracts.api.lifecycle import DetailedWait, LocalCause, Party
 from contracts.api.nodes import NetworkStatusResponse
 from contracts.api.overview import OverviewResponse
 from contracts.api.tasks import TaskResponse
+from contracts.protocol.governance_actions import Cancel, Pause, Unpause
 from contracts.protocol.terms import DAY_S
 from orchestrator.audit.tables import AuditCheckProgress
 from orchestrator.chain.projection.lookups import require_task
@@ -116,14 +117,17 @@ def is_silent(status: NetworkStatusResponse, now_unix_s: int) -> bool:
 
 
 def find_unsigned_actions(consortium: ConsortiumView) -> Iterator[DetailedWait]:
-    """Yield a wait for each recent governance action that still needs signatures."""
+    """Yield a wait for each recent governance action that still needs signatures, and can take effect."""
     council, head = consortium.chain.council(), consortium.chain.last_block()
     if council is None or head is None:
         return
     for record in consortium.unit[GovernanceActionRepository].unexecuted(head.timestamp_unix_s, _MAX_ACTIONS):
         file = record.file
         action, lacking = file.action, council.threshold - len(filter_member_signatures(file, council))
-        if lacking > 0:
+        is_moot = isinstance(call := action.call, Pause | Unpause | Cancel) and (
+            (task := consortium.tasks.get(call.task)) is None or task.ended_unix_s is not None
+        )
+        if lacking > 0 and not is_moot:
             yield DetailedWait(
                 party="council",
                 cause="signatures",

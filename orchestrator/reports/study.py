@@ -31,6 +31,7 @@ def build_study(consortium: ConsortiumView, artifacts: ArtifactStore, task: int,
         validation,
         rounds=len(card.lineage) - 1,
         task=task,
+        trainers=[each.report for each in card.networks if each.rounds_accepted],
         missing_networks=list(map(consortium.name, list_missing_networks(consortium, card))),
         epsilon_spent={
             consortium.name(each.node): each.epsilon

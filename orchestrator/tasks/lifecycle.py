@@ -8,11 +8,11 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
 from pydantic import TypeAdapter, ValidationError
-from sqlalchemy import func, select, true
+from sqlalchemy import delete, func, select, true
 
 from collegium.common.web.errors import ConflictError
-from contracts.api.base import Name
 from contracts.api.lifecycle import MAX_WAITS, Decision, NetworkTask, TaskPart, TaskStatus, Wait, derive_state
+from contracts.names import DisplayName
 from contracts.protocol.phase import Phase
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
@@ -29,7 +29,7 @@ from orchestrator.web.access.principal import Principal
 SILENT_WORKER_S = 30
 """Three missed RPC health checks."""
 
-_NAME: TypeAdapter[str] = TypeAdapter(Name)
+_NAME: TypeAdapter[str] = TypeAdapter(DisplayName)
 _WORKER = select(
     select(func.max(Lease.expires_unix_s)).scalar_subquery().label("lease_unix_s"),
     select(func.max(EndpointHealth.checked_unix_s)).scalar_subquery().label("seen_unix_s"),
@@ -209,6 +209,8 @@ def end_enrolment_period(unit: UnitOfWork, task: TaskState, now_unix_s: int) -> 
         )
     if list_undecided(unit, task, now_unix_s):
         unit.add(TaskStart(task.task))
+        # These waits are over, though the worker has not looked yet.
+        unit.execute(delete(WaitRecord).filter_by(task=task.task, party="network"))
 
 
 def load_template_parts(unit: UnitOfWork, template: str) -> list[TaskPart]:

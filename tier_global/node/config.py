@@ -14,8 +14,8 @@ from collegium.common.notifications.notices import (
 )
 from collegium.common.system.api_settings import ApiSettings
 from collegium.common.system.settings_file import InvalidSettingsError, read_settings
-from contracts.api.base import Name
 from contracts.digests import Digest, sha256_digest
+from contracts.names import DisplayName
 from contracts.protocol.invite import HttpUrl
 from contracts.protocol.messages import Address
 from contracts.versions import NODE_SETTINGS
@@ -23,7 +23,7 @@ from tier_global.errors import SetupError
 
 SETTINGS_FILE = "node.toml"
 
-_NAME: TypeAdapter[str] = TypeAdapter(Name)
+_NAME: TypeAdapter[str] = TypeAdapter(DisplayName)
 
 
 class NodeConfig(BaseModel):

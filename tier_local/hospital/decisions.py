@@ -7,6 +7,7 @@ from itertools import chain, count
 
 from collegium.common.cli.output import CommandError, bad_input
 from collegium.common.machine.errors import MachineStateError
+from contracts.names import slugify
 from contracts.task import TaskSpec
 from tier_local.hospital.dataset_fit import find_misfits
 from tier_local.hospital.hospital import Hospital
@@ -32,7 +33,8 @@ def name_dataset(hospital: Hospital, spec: TaskSpec) -> str:
     if spec.digest in grants:
         return grants[spec.digest].dataset
     taken = {ROOT_DATASET, *hospital.settings.find_datasets(), *(each.dataset for each in grants.values())}
-    names = chain([spec.name], (f"{spec.name[:56]}-{number}" for number in count(2)))
+    stem = slugify(spec.name)[:64] or "task"
+    names = chain([stem], (f"{stem[:56]}-{number}" for number in count(2)))
     return next(name for name in names if name not in taken)
 
 

@@ -41,7 +41,7 @@ class Notice:
 
 def quote_name(name: str) -> str:
     """Quote another party's text, so that no mail or chat client reads markup, a mention or a link in it."""
-    return '"' + re.sub(r"[^A-Za-z0-9 _-]", "·", name[:_MAX_NAME_CHARACTERS]) + '"'
+    return '"' + re.sub(r"[^\w -]", "·", name[:_MAX_NAME_CHARACTERS]) + '"'
 
 
 def list_task_notices(tasks: Iterable[TaskStatus], now_unix_s: float, stuck_after_s: float) -> list[Notice]:

@@ -8,7 +8,8 @@ import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
+from typing import Any
 
 from collegium.common.web.correlation import new_correlation_id
 from contracts.audit.log import AuditEntry, AuditOutcome
@@ -42,6 +43,9 @@ class AuditContext:
     role: str = NO_ROLE
     reason: str | None = None
     account: str = "here"
+    subject: str | None = None
+    details: dict[str, Any] = field(default_factory=dict)
+    """Values of `action` that only the service knows."""
 
     @property
     def is_anonymous(self) -> bool:
@@ -50,7 +54,7 @@ class AuditContext:
 
     def entry(self, outcome: AuditOutcome, now_unix_s: int) -> AuditEntry:
         """Build the audit log entry for this request."""
-        action = self.action()
+        action = replace(self.action(), **self.details)
         return AuditEntry(
             time_unix_s=now_unix_s,
             principal=self.principal[:_MAX_TEXT],
@@ -60,7 +64,7 @@ class AuditContext:
             round=action.round,
             node=action.node,
             outcome=outcome,
-            reason=self.reason if outcome == "refused" else None,
+            reason=self.reason if outcome == "refused" else self.subject,
             correlation_id=action.correlation_id[:_MAX_TEXT],
             body_digest=action.body_digest,
         )
@@ -99,6 +103,18 @@ def set_audit_caller(principal: str, role: str, account: str | None = None) -> N
     attempt = current_audit_context.get()
     if attempt is not None:
         attempt.principal, attempt.role, attempt.account = principal, role, account or f"{role}:{principal}"
+
+
+def set_audit_subject(name: str | None, **details: object) -> None:
+    """Record what the current request changes; do nothing outside a request.
+
+    Args:
+        name: The name of the user, token, network or task, if it has one.
+        **details: Fields of `AuditAction` to replace. Those that are None stay.
+    """
+    if (attempt := current_audit_context.get()) is not None:
+        attempt.subject = name[:_MAX_TEXT] if name else attempt.subject
+        attempt.details |= {key: value for key, value in details.items() if value is not None}
 
 
 def get_quota_account() -> tuple[str, bool]:

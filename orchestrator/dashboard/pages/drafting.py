@@ -128,7 +128,7 @@ def _parse_request(ctx: PageContext, defaults: TemplateTaskRequest) -> TemplateT
     """Apply the submitted form to its defaults. A decimal may have a comma."""
     # The API would read an empty list as all networks.
     if not (nodes := ctx.form.getlist("requested_nodes")):
-        raise InvalidDraftError("requested_nodes", "select at least one network")
+        raise InvalidDraftError("requested_nodes", "select at least one network", "no_networks")
     given = {
         name: text.strip().replace(",", ".") for name, text in ctx.form.items() if name in defaults.terms
     }

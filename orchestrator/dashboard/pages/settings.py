@@ -7,6 +7,7 @@ from fastapi import Path, Query
 from fastapi.responses import JSONResponse, Response
 from sqlalchemy import func, select
 
+from collegium.common.web.audit_context import set_audit_subject
 from contracts.api.identity import TokenSecretResponse, UserResponse
 from orchestrator.dashboard.context import PageContext, PageContextDep, PageRouter
 from orchestrator.dashboard.sign_in import get_passkey_service
@@ -163,6 +164,7 @@ def _role(ctx: PageContext) -> dict[str, str | None]:
 
 
 def _link_page(ctx: PageContext, user: UserResponse) -> Response:
+    set_audit_subject(user.name, operation="create_user_link")
     ticket = ctx.services[UserService].create_link(ctx.session, user.user)
     link = urljoin(ctx.services[AppOptions].public_url, ticket.url)
     return ctx.render("settings/secret", kind="link", name=user.name, secret=link, back=_USERS)

@@ -9,9 +9,10 @@ from pydantic import Field, TypeAdapter, field_validator
 
 from collegium.common.web.pagination import PagingDep
 from collegium.common.web.preconditions import ExpectedVersions
-from contracts.api.base import ListPage, Name
+from contracts.api.base import ListPage
 from contracts.api.council import CouncilResponse, GovernanceActionResponse
 from contracts.digests import Digest
+from contracts.names import DisplayName
 from contracts.protocol.governance_actions import (
     Cancel,
     GovernanceActionFile,
@@ -113,7 +114,7 @@ def sign_action(
 class TaskRequest(Body):
     """A task to create. Its spec and initial adapter must already be uploaded."""
 
-    name: Name
+    name: DisplayName
     terms: Terms
 
 

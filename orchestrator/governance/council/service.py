@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal
 
+from collegium.common.web.audit_context import set_audit_subject
 from collegium.common.web.errors import ConflictError, NotAllowedError, NotFoundError, UnavailableError
 from collegium.common.web.keyset import NEWEST, Key, Page
 from contracts.api.council import CouncilResponse, GovernanceActionResponse
@@ -160,6 +161,7 @@ class GovernanceActionService:
                 allow the call, or the hub stores too many actions.
             NotFoundError: The call names a node, task, round or fine that does not exist.
         """
+        _audit_call(unit, call)
         last = self._latest_by_topic(unit, derive_topic(call))
         is_open = last is not None and last.status in ("waiting", "sending")
         if last is not None and last.file.action.call == call:
@@ -253,6 +255,7 @@ class GovernanceActionService:
         digest, now_unix_s = file.action.digest, self.clock.now_unix_s()
         new = self._new_signatures(file, is_admin)
         with self.database.write() as unit:
+            _audit_call(unit, file.action.call)
             file.action.require_current(chain_time_unix_s(unit, self.clock))
             limit = MAX_ACTIONS if is_admin else MAX_ACTIONS // 2
             record = unit[GovernanceActionRepository].get(digest) or self._add(unit, file.action, limit)
@@ -274,7 +277,9 @@ class GovernanceActionService:
             ConflictError: The action is being sent, or has been executed.
         """
         with self.database.write() as unit:
-            if self._response(unit, digest).status in ("sending", "executed"):
+            found = self._response(unit, digest)
+            _audit_call(unit, found.file.action.call)
+            if found.status in ("sending", "executed"):
                 raise ConflictError("the action has been sent to the chain")
             unit[GovernanceActionRepository].remove(digest)
 
@@ -411,6 +416,15 @@ def _responses(
         )
 
     return [response(record) for record in records]
+
+
+def _audit_call(unit: UnitOfWork, call: GovernanceCall) -> None:
+    """Name the task, round, network or account that a call concerns in the request's audit row."""
+    fields = dict(call)
+    key = call.terms.spec_digest if isinstance(call, CreateTask) else fields.get("node")
+    name = unit[NameRepository].get_names([key]).get(key) if key else None
+    subjects = {each: fields.get(each) for each in ("task", "round", "node")}
+    set_audit_subject(name or fields.get("member") or fields.get("helper"), **subjects)
 
 
 def _require_version(unit: UnitOfWork, number: int, expected: frozenset[str] | None) -> TaskState:

@@ -28,8 +28,8 @@ class InvalidDraftError(ProtocolError):
 
     code = "invalid_draft"
 
-    def __init__(self, field: str, detail: str) -> None:
-        self.field = field
+    def __init__(self, field: str, detail: str, rule: str | None = None, limit: int | None = None) -> None:
+        self.field, self.rule, self.limit = field, rule, limit
         super().__init__(sanitize_excerpt(f"{field}: {detail}"))
 
 
@@ -104,7 +104,10 @@ def resolve_requested_nodes(nodes: Collection[str], groups: Mapping[str, int], m
     requested = sorted({admitted[node.lower()] for node in nodes})
     if (seats := len({groups[node] for node in requested or groups})) < min_seats:
         raise InvalidDraftError(
-            "requested_nodes", f"a round needs {min_seats} groups, and {seats} are requested"
+            "requested_nodes",
+            f"a round needs {min_seats} groups, and {seats} are requested",
+            "too_few_networks",
+            min_seats,
         )
     return requested
 

@@ -4,6 +4,7 @@ import logging
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from collegium.common.web.audit_context import set_audit_subject
 from collegium.common.web.errors import (
     ConflictError,
     NotFoundError,
@@ -74,6 +75,7 @@ class DraftService:
         spec = load_spec(self.artifacts, spec_digest)
         check_stored_adapter(self.artifacts, spec.manifest, spec.initial_adapter_digest)
         check_named_files(self.artifacts, spec)
+        set_audit_subject(spec.name)
         with self.database.write() as unit:
             if (
                 sum(each.task_template != spec_digest for each in unit[SpecRepository].task_templates())
@@ -88,7 +90,9 @@ class DraftService:
     def delete_template(self, spec_digest: str) -> None:
         """Remove a task template, or raise `NotFoundError`. Tasks created from it are not affected."""
         with self.database.write() as unit:
-            _require_template(unit, spec_digest).task_template = None
+            record = _require_template(unit, spec_digest)
+            set_audit_subject((record.task_template or {}).get("name"))
+            record.task_template = None
             unit[SpecRepository].delete_statistics(spec_digest)
 
     def load_template(self, spec_digest: str) -> TaskSpec:
@@ -191,12 +195,14 @@ class DraftService:
         """Raise `InvalidDraftError` if a task, or a different pending action, already uses the name."""
         for digest in [digest for digest, its in unit[SpecRepository].names().items() if its == name]:
             if tasks := unit[ProjectionRepository].find_tasks_by_spec(digest):
-                raise InvalidDraftError("name", f"task {tasks[0].task} has this name")
+                raise InvalidDraftError("name", f"task {tasks[0].task} has this name", "name_taken")
             last = unit[GovernanceActionRepository].latest_by_topic(digest)
             if last is None or last.file.action.expiry_unix_s < chain_time_unix_s(unit, self.actions.clock):
                 continue
             if last.file.action.call != CreateTask(terms=terms):
-                raise InvalidDraftError("name", f"action {last.digest} has this name; discard it first")
+                raise InvalidDraftError(
+                    "name", f"action {last.digest} has this name; discard it first", "name_taken"
+                )
 
 
 def _load_groups(unit: UnitOfWork) -> dict[str, int]:

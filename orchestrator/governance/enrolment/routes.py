@@ -9,7 +9,8 @@ from pydantic import Field
 from collegium.common.web.pagination import PagingDep
 from contracts.api.base import ListPage, StrictInteger
 from contracts.api.enrolment import EnrolmentDecisionResponse, EnrolmentResponse, InviteResponse
-from contracts.protocol.messages import Enrolment, NetworkName, Signature
+from contracts.names import DisplayName
+from contracts.protocol.messages import Enrolment, Signature
 from orchestrator.governance.enrolment.service import EnrolmentService
 from orchestrator.web.authorization import AuthenticatedRoute, CurrentPrincipal, OpenRoute
 from orchestrator.web.bodies import Body, NoNullBytes
@@ -30,7 +31,7 @@ _MAX_TTL_S = 30 * 24 * _HOUR_S
 class InviteRequest(Body):
     """The network to invite, its group, and how long the invite is valid."""
 
-    network: NetworkName
+    network: DisplayName
     group: Annotated[StrictInteger, Field(ge=1, lt=1 << 63)]
     ttl_s: Annotated[StrictInteger, Field(ge=_HOUR_S, le=_MAX_TTL_S)] = 72 * _HOUR_S
 

@@ -7,7 +7,7 @@ from functools import partial
 
 from sqlalchemy import select
 
-from collegium.common.web.audit_context import set_audit_caller
+from collegium.common.web.audit_context import set_audit_caller, set_audit_subject
 from collegium.common.web.errors import ConflictError, NotFoundError, UnprocessableError
 from collegium.common.web.keyset import Key, Page
 from contracts.api.enrolment import (
@@ -71,6 +71,7 @@ class EnrolmentService:
         Raises:
             ConflictError: A node already has this name.
         """
+        set_audit_subject(network)
         secret = _PREFIX + secrets.token_urlsafe(_SECRET_BYTES)
         now_unix_s = self.clock.now_unix_s()
         with self.database.write() as unit:
@@ -151,6 +152,7 @@ class EnrolmentService:
         now_unix_s = self.clock.now_unix_s()
         with self.database.write() as unit:
             record = _record(unit, enrolment)
+            set_audit_subject(record.statement["network"], node=record.node)
             statement = _response(record).statement
             if check_number is not None:
                 _compare(check_number, statement.check_number(self.deployment.registry_domain))
@@ -170,6 +172,7 @@ class EnrolmentService:
         """
         with self.database.write() as unit:
             record = _record(unit, enrolment)
+            set_audit_subject(record.statement["network"], node=record.node)
             if record.status not in ("approved", "ended"):
                 raise ConflictError(f"enrolment {record.id} is {record.status}, not approved")
             if record.status == "approved":
@@ -190,6 +193,7 @@ class EnrolmentService:
         now_unix_s = self.clock.now_unix_s()
         with self.database.write() as unit:
             record = _record(unit, enrolment)
+            set_audit_subject(record.statement["network"], node=record.node)
             _decide(record, "refused", now_unix_s)
             record.reason = reason
             return _response(record)

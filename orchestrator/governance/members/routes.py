@@ -8,11 +8,12 @@ from pydantic import Field
 
 from collegium.common.web.keyset import Page
 from collegium.common.web.pagination import PagingDep
-from contracts.api.base import ListPage, Name, StrictInteger
+from contracts.api.base import ListPage, StrictInteger
 from contracts.api.council import GovernanceActionResponse
 from contracts.api.ledger import IntentResponse
 from contracts.api.nodes import NodeResponse, SignatureCheckResponse
 from contracts.digests import Digest
+from contracts.names import DisplayName
 from contracts.protocol.governance_actions import Admit
 from contracts.protocol.messages import Address, Signature
 from orchestrator.chain.outbox.rules import build_intent_response
@@ -39,7 +40,7 @@ class NodeRequest(Body):
     node: Address
     signer: Address
     group: Annotated[StrictInteger, Field(ge=1, lt=1 << 64)]
-    name: Name
+    name: DisplayName
 
 
 class SignatureCheckRequest(Body):

@@ -8,6 +8,7 @@ import pytest
 
 from collegium.study.plots import MAX_FOREST_ROWS, Axis, CurvePlots, Forest, ForestColumn
 from collegium.study.report import Study
+from contracts.api.models import NetworkReportResponse
 from contracts.api.statistics import DatasetStatistics
 from contracts.task.privacy import DifferentialPrivacy
 from contracts.task.probes import Probes
@@ -205,6 +206,34 @@ def test_the_abstract_keeps_internal_and_external_validation_apart() -> None:
         assert validation.roles[role] == validation.networks[network].result
         assert f"{validation.roles[role].metrics['oe_ratio'].value:.3f}" in abstract
     assert not Validation.combine({"north": build(0, 0), "south": build(3, 1), "mixed": build(1, 0)}).roles
+
+
+def test_the_abstract_counts_who_trained_and_who_gave_test_patients() -> None:
+    empty = ValidationStatistics(sites=1, test=CohortStatistics())
+    reports = {
+        "north": REPORT.model_copy(
+            update={"statistics": ValidationStatistics.total([REPORT.statistics, empty])}
+        ),
+        "south": REPORT.model_copy(update={"statistics": ValidationStatistics.total([empty, empty])}),
+    }
+    report = NetworkReportResponse(
+        network="north",
+        sites=2,
+        records=190,
+        steps_per_site=1,
+        first_loss_nats=1,
+        last_loss_nats=1,
+        seconds=1,
+    )
+
+    def count(*trainers: NetworkReportResponse | None) -> list[str]:
+        html = Study(SPEC, Validation.combine(reports), trainers=trainers).render()
+        abstract, _ = html.split("Background and objectives")
+        return re.findall(r"(?:at least )?\d+ (?:network|site|record)", abstract)
+
+    tested = f"{REPORT.statistics.sites} site"
+    assert count(report, report) == ["2 network", "4 site", "380 record", tested]
+    assert count(report, None) == ["2 network", "at least 2 site", tested]
 
 
 def test_a_table_that_would_be_mostly_noise_is_left_out() -> None:

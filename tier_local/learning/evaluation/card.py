@@ -23,7 +23,9 @@ def describe_validation(validation: Validation) -> str | None:
         return None
     mark, note = ("≈", ", with privacy noise") if validation.has_noise else ("", "")
     rows = ((name, f"{each:.3f}", overall.baselines.get(name)) for name, each in overall.metrics.items())
-    source = f"{mark}{overall.patients:,} test patients at {validation.sites} hospital(s){note}"
+    source = (
+        f"{mark}{overall.patients:,} test patients at {validation.count_tested_sites()} hospital(s){note}"
+    )
     dispute = " The networks' reports contradict each other." if overall.dispute else ""
     verdict = overall.comparison.describe() if overall.comparison else None
     return _render(verdict, f"Validated before any recalibration, on {source}.{dispute}", rows)

@@ -273,7 +273,7 @@ def build_admin_name(network: str) -> str:
 
 def _project_name(network: str) -> str:
     """Convert a network's name to a valid NVFlare project name."""
-    return re.sub(r"[^a-z0-9]+", "_", network.lower()).strip("_")[:40]
+    return re.sub(r"[^a-z0-9]+", "_", network.lower()).strip("_")[:40] or "network"
 
 
 def _missing_ca_error(folder: Path) -> InvalidInputError:

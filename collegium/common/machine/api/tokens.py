@@ -5,7 +5,8 @@ from typing import Annotated, Self
 
 from pydantic import BaseModel, ConfigDict, Field, model_validator
 
-from contracts.api.base import Name, StrictInteger
+from contracts.api.base import StrictInteger
+from contracts.names import DisplayName
 
 MAX_WRITE_TOKEN_DAYS = 90
 SESSION_TTL_S = 8 * 3600
@@ -37,7 +38,7 @@ class TokenRequest(BaseModel):
 
     model_config = ConfigDict(extra="forbid")
 
-    name: Annotated[Name, Field(examples=["prometheus"])]
+    name: Annotated[DisplayName, Field(examples=["prometheus"])]
     scope: Scope
     days: Annotated[StrictInteger, Field(ge=1, le=3650)] | None = None
 

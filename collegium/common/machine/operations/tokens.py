@@ -11,8 +11,9 @@ from collegium.common.cli.output import bad_input
 from collegium.common.machine.api.tokens import NewToken, Scope, Token, TokenRequest
 from collegium.common.machine.commands import validate_input
 from collegium.common.machine.operations.declaration import Caller, InBody, InUrl, Operation
-from contracts.api.base import ListPage, Name, StrictInteger
+from contracts.api.base import ListPage, StrictInteger
 from contracts.audit.hash_chain import MAX_SAFE_INTEGER
+from contracts.names import DisplayName
 from contracts.protocol.terms import DAY_S
 
 SUMMARY = "List, create and revoke the tokens of the REST API."
@@ -49,7 +50,9 @@ def _parse_days(lifetime: str) -> int:
 )
 def create_token(
     caller: Caller,
-    name: Annotated[Name, Field(examples=["prometheus"]), InBody("Identifies its user in the audit log.")],
+    name: Annotated[
+        DisplayName, Field(examples=["prometheus"]), InBody("Identifies its user in the audit log.")
+    ],
     scope: Annotated[Scope, InBody("Its permissions. Only a hospital has `review`.")] = Scope.READ,
     days: Annotated[
         StrictInteger | None,

@@ -66,5 +66,7 @@ def test_the_admin_starts_a_task_with_those_who_are_ready(scenario: Scenario) ->
     scenario.set_up_task(approved=(AARE, BIRS), enrolment_s=86_400, min_seats=2)
     admin, path = signed_in_client(scenario, create_test_app(scenario), "admin"), f"/tasks/{TASK}"
     assert f"{path}/start" in admin.get(path).text
-    assert admin.post(f"{path}/start").is_success
+    scenario.track_waits()
+    started = admin.post(f"{path}/start").raise_for_status()
+    assert message("summary-task-stalled") not in visible_text(started.text)
     assert f"{path}/start" not in admin.get(path).text
