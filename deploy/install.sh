@@ -30,7 +30,8 @@ install_from_source() {
   if [[ $role == hub ]]; then
     # Only for the dashboard's browser libraries.
     command -v npm > /dev/null || require_packages npm
-    npm ci --prefix orchestrator/dashboard --no-audit --no-fund
+  else
+    export COLLEGIUM_NO_DASHBOARD=1
   fi
   [[ -x $prefix/bin/pip ]] || "$python" -I -m venv "$prefix"
   # Setuptools would pack the stale files of an earlier build.
@@ -61,16 +62,6 @@ install_from_bundle() {
     cp -r --parents --no-preserve=mode "$model" "$prefix"
     echo "To use the bundle's base model: collegium hospital init --invite FILE --model $prefix/$model"
   fi
-}
-
-install_anvil() {
-  # The lock file pins the version and checksum of Foundry's own build.
-  local work
-  work=$(mktemp -d)
-  cp "$here"/../contracts/evm/package{,-lock}.json "$work"
-  npm ci --prefix "$work" --omit=dev --ignore-scripts --no-audit --no-fund
-  install -m 755 "$work"/node_modules/@foundry-rs/anvil-*/bin/anvil "$prefix/bin/anvil"
-  rm -rf "$work"
 }
 
 create_database() {
@@ -110,6 +101,6 @@ if [[ -d $here/wheels ]]; then install_from_bundle; else install_from_source; fi
 # uv leaves this file writable by every user.
 rm -f "$prefix/.lock"
 ln -sf "$prefix/bin/collegium" /usr/local/bin/
-[[ $* != *--builtin-chain* ]] || install_anvil
+[[ $* != *--builtin-chain* ]] || "$prefix/bin/python" -I -c 'from deploy.hub.builtin_chain.anvil import ensure_anvil; ensure_anvil()'
 [[ $* != *--postgresql* ]] || create_database
 echo "Installed $("$prefix/bin/collegium" --version) for the role $role."

@@ -208,6 +208,7 @@ SUITES: Mapping[str, Sequence[Batch]] = {
     ],
     "packaging": [
         Batch(("deploy/containers/test_release.py",), 3, ("pyproject.toml", "constraints.txt"), processes=1),
+        Batch(("deploy/test_install.py",), 6, ("setup.py", "deploy/hub/builtin_chain/anvil.py"), processes=1),
         Batch(
             ("deploy/containers",),
             19,

@@ -3,11 +3,8 @@
 import json
 from pathlib import Path
 
-from collegium.common.cli.output import CommandError
 from collegium.common.system.files import atomic_write
 
-_FOUNDRY = Path(__file__).parents[2] / "contracts" / "evm" / "node_modules" / "@foundry-rs"
-"""Has the local chain's executable. `make setup` installs it, so it exists only in a source checkout."""
 MIN_PHASE_S = 10
 """The shortest phase that the local chain's contracts allow."""
 NETWORK_FILE = "network.json"
@@ -104,18 +101,6 @@ class RunLayout:
         # Logs are private too, in case a daemon logs something sensitive.
         for folder in (self.keys, self.tokens, self.logs):
             folder.mkdir(mode=0o700, exist_ok=True)
-
-
-def require_anvil() -> Path:
-    """Return the local chain's executable, or raise ``CommandError`` if it is not installed."""
-    # Not npm's launcher, which would keep a Node process running beside it.
-    if (found := next(_FOUNDRY.glob("anvil-*/bin/anvil"), None)) is None:
-        raise CommandError(
-            f"the local chain Anvil is not in {_FOUNDRY}. It is installed only in a source checkout: clone "
-            "the repository and run `make demo` there",
-            code="no_anvil",
-        )
-    return found
 
 
 def write_json(path: Path, value: object) -> None:

@@ -125,7 +125,7 @@ def simulate(
         noise: False trains a private task without its noise, and changes nothing else, to show what the
             noise costs. The model then has no privacy. Votes and the validation keep their noise.
         deployed: Start NVFlare, Flower, the hub and a chain, verify the rounds, and write `report.json`.
-            Needs a source checkout, and cannot resume. A `LocalDeployment` keeps running afterwards. Its
+            Needs Node's npm, and cannot resume. A `LocalDeployment` keeps running afterwards. Its
             folder replaces `out`, and keeps the records.
         out: A new folder for the run, or that of the unfinished run. Default: the first of `run`, `run-2`, …
             that is either.

@@ -18,8 +18,9 @@ from collegium.common.cli.output import CommandError, bad_input, exit_on_error, 
 from collegium.common.hub_errors import HubError
 from collegium.common.system.files import try_lock
 from collegium.common.system.supervisor import SignalWaiter
-from deploy.consortium.layout import RunLayout, require_anvil
+from deploy.consortium.layout import RunLayout
 from deploy.demo.profile import PROFILES, ProfileName
+from deploy.hub.builtin_chain.anvil import ensure_anvil
 from tier_local.cli.common import translate_local_errors
 
 if TYPE_CHECKING:
@@ -119,7 +120,7 @@ def demo(
     """Run a whole consortium on this machine: four hospital networks, a hub and a chain.
 
     The networks fine-tune a model together. Every round is then verified, and the adapter is exported.
-    Needs a source checkout, where `make demo` installs everything and runs this command.
+    The first run needs npm, with which it installs the chain.
     """
     if data is None and (model or column or one_row_per_person):
         raise bad_input(
@@ -127,7 +128,7 @@ def demo(
         )
     if private and (data or baselines):
         raise bad_input("--private works with neither --data nor --baselines", "bad_usage")
-    require_anvil()
+    ensure_anvil()
     if approve_task is not None:
         with translate_local_errors():
             typer.echo(approve_at_all_hospitals(RunLayout(out), approve_task))

@@ -46,7 +46,7 @@ from orchestrator.cli.server import require_no_restore, require_schema
 from orchestrator.cli.system_users import PROXY, SUPERLINK, become, find_service_user
 from orchestrator.common.clock import SystemClock
 from orchestrator.composition import open_artifacts, open_database
-from orchestrator.dashboard.assets import missing_vendor_files
+from orchestrator.dashboard.assets import NO_VENDOR_FILES, missing_vendor_files
 from orchestrator.database.tables import ONLY_ROW, Lease
 from orchestrator.identity.tokens import TokenService
 from orchestrator.production_checks import find_insecure_settings
@@ -144,8 +144,7 @@ def _check_settings(settings: Settings, config: Path) -> Checks:
     ):
         yield note("units", "the systemd units are outdated: `collegium hub upgrade` regenerates them")
     if missing_vendor_files():
-        remedy = "run `npm ci --prefix orchestrator/dashboard` in the source tree, and reinstall"
-        yield failed("dashboard", f"its browser libraries are missing: {remedy}")
+        yield failed("dashboard", NO_VENDOR_FILES)
 
 
 def _check_database(settings: Settings) -> Checks:

@@ -18,7 +18,7 @@ from collegium.common.system.setup import enable_unit, lock_setup_folder
 from contracts.protocol.deployment import NO_BUILTIN_TREASURY, Deployment
 from contracts.protocol.governance_actions import MAX_MEMBERS
 from deploy.hub import certificates, steps
-from deploy.hub.builtin_chain.anvil import find_anvil
+from deploy.hub.builtin_chain.anvil import ensure_anvil
 from deploy.hub.chain import DeploymentPlan
 from deploy.hub.components import listen_addresses
 from deploy.hub.folders import PRIVATE_MODE, install_file, make_folder, require_setting
@@ -27,6 +27,7 @@ from deploy.hub.settings_file import CERTIFICATE_FILE, initial_settings, render_
 from deploy.hub.units import TARGET
 from orchestrator.cli.inputs import parse_address
 from orchestrator.cli.server import require_no_restore, trust_ca_file
+from orchestrator.dashboard.assets import NO_VENDOR_FILES, missing_vendor_files
 from orchestrator.production_checks import find_insecure_settings
 from orchestrator.settings import Settings, build_settings
 
@@ -68,13 +69,15 @@ def initialise(
     else:
         values = initial_settings(config, _complete_overrides(overrides))
     settings = trust_ca_file(build_settings(values, config))
+    if missing_vendor_files():
+        raise CommandError(NO_VENDOR_FILES, code="no_dashboard")
     _require_usable(settings, config, is_new=not config.exists())
     if settings.chain_port is not None and not settings.deployment_file.exists():
         if plan is not None and (plan.token or plan.test_token_holder):
             raise bad_input(NO_BUILTIN_TREASURY, "bad_money")
         if existing is not None or (plan is not None and plan.randomness):
             raise bad_input("--deployment and --randomness need the --rpc-url of their chain", "bad_usage")
-        find_anvil()
+        ensure_anvil()
         if is_port_in_use(("127.0.0.1", settings.chain_port)):
             raise bad_input(f"port {settings.chain_port} is in use: set another chain_port", "bad_settings")
     if settings.deployment_file.exists():

@@ -17,6 +17,10 @@ VENDOR_FILES = {
     "webauthn.js": "@simplewebauthn/browser/dist/bundle/index.umd.min.js",
 }
 """Third-party libraries: served name to path below `node_modules`, which `npm ci` creates."""
+NO_VENDOR_FILES = (
+    "this installation lacks the dashboard's browser libraries: install Node 20 with npm, then install "
+    "Collegium again with `--force-reinstall --no-deps --no-cache-dir`, or run `make setup` in a checkout"
+)
 
 
 def vendor_path(name: str) -> Path:

@@ -57,7 +57,9 @@ def test_only_what_has_changed_is_touched(scenario: Scenario, hub: Hub, tabs: Ta
         page.evaluate(f"void (window.kept = {kept})")
         scenario.play_round()
         scenario.request()
-        expect(page.locator(".lead")).to_contain_text(message("summary-task-round", n=3, total=3))
+        expect(page.locator(".lead")).to_contain_text(
+            message("summary-task-round", round=message("round-of", n=3, total=3))
+        )
         assert (
             page.evaluate(f"{kept}.map((each, place) => each !== null && each === kept[place])") == [True] * 3
         )

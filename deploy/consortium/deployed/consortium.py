@@ -38,7 +38,8 @@ from deploy.consortium.deployed.report import DeploymentReport
 from deploy.consortium.deployed.services import BIN, READY_TIMEOUT_S, HubAddresses
 from deploy.consortium.deployed.supervisor import CommandRefusedError, ConsortiumError, contain_processes
 from deploy.consortium.deployed.treasury import COLLATERAL, fund_task, wait_for_payout
-from deploy.consortium.layout import RunLayout, require_anvil, write_json
+from deploy.consortium.layout import RunLayout, write_json
+from deploy.hub.builtin_chain.anvil import ensure_anvil
 from deploy.hub.proxy import find_nginx
 from deploy.node.setup import KEY_FILE, NodeOptions, set_up_node
 from tier_global.keys import create_key
@@ -338,7 +339,7 @@ class LocalDeployment:
     hub: LocalHub = field(init=False)
 
     def __post_init__(self) -> None:
-        require_anvil()
+        ensure_anvil()
         if self.proxy:
             find_nginx()
         self.layout.make()

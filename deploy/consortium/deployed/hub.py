@@ -24,7 +24,8 @@ from deploy.consortium.deployed.services import (
     hub_init_options,
 )
 from deploy.consortium.deployed.supervisor import ConsortiumError, Supervisor
-from deploy.consortium.layout import MIN_PHASE_S, RunLayout, require_anvil
+from deploy.consortium.layout import MIN_PHASE_S, RunLayout
+from deploy.hub.builtin_chain.anvil import find_anvil
 from deploy.hub.ports import is_port_in_use
 
 COMMAND_TIMEOUT_S = 120.0
@@ -171,7 +172,7 @@ class LocalHub:
         self.supervisor.launch(
             "chain",
             [
-                require_anvil(),
+                find_anvil(),
                 *("--host", addresses.host.address, "--port", str(addresses.chain_port)),
                 *("--block-time", str(SECONDS_PER_BLOCK), "--mixed-mining"),
                 *("--state", self.layout.chain_state, "--state-interval", str(CHAIN_SAVE_INTERVAL_S)),

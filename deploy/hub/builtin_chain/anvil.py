@@ -10,18 +10,23 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from collegium.common.cli.output import CommandError
+from collegium.common.cli.output import CommandError, print_status
+from collegium.common.system.files import atomic_write
 from collegium.common.system.privileges import require_root_only
 from contracts.protocol.deployment import BUILTIN_CHAIN_ID
 
 VERSION = "1.7.1"
 """Another version may compute other block hashes from the same transactions."""
 BLOCK_GAS_LIMIT = 30_000_000
-_TIMEOUT_S = 60.0
+_TIMEOUT_S, _INSTALL_S = 60.0, 600.0
+_NPM_PROJECT = Path(__file__).parents[3] / "contracts" / "evm"
+_NPM_FOLDERS = "node_modules/@foundry-rs/anvil-*/bin"
+"""Not npm's launcher, which would keep a Node process running beside it."""
+_REMEDY = f"copy Foundry's `anvil` to {Path(sys.executable).parent}"
 _OPTIONS = (
     # Anvil always listens on TCP. Linux lets it bind a multicast address, but lets nobody connect to one.
     *("--host=224.0.0.0", "--port=0", "--accounts=0", "--no-mining", "--quiet", "--hardfork=cancun"),
@@ -36,7 +41,7 @@ def find_anvil() -> Path:
     Raises:
         CommandError: It is missing, or has another version.
     """
-    checkout = Path(__file__).parents[3].glob("contracts/evm/node_modules/@foundry-rs/anvil-*/bin")
+    checkout = _NPM_PROJECT.glob(_NPM_FOLDERS)
     folders = (Path(sys.executable).parent, *checkout, *os.get_exec_path())
     if found := shutil.which("anvil", path=os.pathsep.join(map(str, folders))):
         require_root_only(Path(found))
@@ -45,11 +50,36 @@ def find_anvil() -> Path:
         ).stdout.split()
         if VERSION in (word.partition("-")[0] for word in words):
             return Path(found)
-    raise CommandError(
-        f"a hub without --rpc-url runs its own chain on Anvil {VERSION}, which is not installed: run "
-        "`deploy/install.sh hub --builtin-chain`",
-        code="no_anvil",
-    )
+    raise CommandError(f"the chain needs Anvil {VERSION}, which is not installed: {_REMEDY}", code="no_anvil")
+
+
+def ensure_anvil() -> Path:
+    """Return Anvil's executable. If there is none, first install it with npm, beside this Python.
+
+    The lock file pins the version and checksum of Foundry's own build.
+
+    Raises:
+        CommandError: It cannot be installed.
+    """
+    with suppress(CommandError):
+        return find_anvil()
+    print_status(f"Installing Anvil {VERSION}, which runs the chain")
+    command = ["npm", "ci", "--omit=dev", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"]
+    try:
+        with tempfile.TemporaryDirectory() as folder:
+            for name in ("package.json", "package-lock.json"):
+                shutil.copy(_NPM_PROJECT / name, folder)
+            subprocess.run(command, cwd=folder, stdout=subprocess.DEVNULL, timeout=_INSTALL_S, check=True)
+            for fetched in Path(folder).glob(f"{_NPM_FOLDERS}/anvil"):
+                atomic_write(installed := Path(sys.executable).with_name("anvil"), fetched.read_bytes())
+                installed.chmod(0o755)
+    except (OSError, subprocess.SubprocessError) as error:
+        raise CommandError(
+            f"Anvil {VERSION} cannot be installed ({error}). That needs Node 20 with npm, and write access "
+            f"to this installation. Otherwise, {_REMEDY}",
+            code="no_anvil",
+        ) from error
+    return find_anvil()
 
 
 class Anvil:

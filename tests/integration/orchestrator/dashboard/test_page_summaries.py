@@ -216,7 +216,7 @@ def test_a_task_from_its_approvals_to_its_end(scenario: Scenario, hub: Hub) -> N
     hub.assert_get(
         "/tasks/1",
         "task-round",
-        contains=message("summary-task-round", n=1, total=3),
+        contains=message("summary-task-round", round=message("round-of", n=1, total=3)),
     )
     hub.assert_get("/", "training", "no-waits", contains=message("summary-training", n=4))
     scenario.play_until(Phase.FINAL, HONEST)

@@ -193,7 +193,7 @@ def test_the_first_page_and_the_api_say_the_same(showcase: Showcase) -> None:
         ("text=OFFICE+(passkey", 5),
         ("text=reported+site+stat", 4),
         ("text=%25", 0),
-        ("text=birs+hosp&outcome=done", 2),
+        ("text=birs+hosp&outcome=done", 3),
         ("text=radiology&outcome=done", 2),
         (f"node={BIRS}&role=operator&outcome=done", 2),
         ("task=2&text=&outcome=done", 2),

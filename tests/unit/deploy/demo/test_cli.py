@@ -69,11 +69,12 @@ def test_a_folder_without_a_finished_run_is_not_reopened_or_emptied(tmp_path: Pa
     assert layout.logs.is_dir()
 
 
-def test_without_anvil_the_demo_points_to_a_checkout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("deploy.consortium.layout._FOUNDRY", tmp_path)
+def test_without_anvil_and_npm_the_demo_names_both(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("deploy.hub.builtin_chain.anvil._NPM_FOLDERS", "nowhere")
+    monkeypatch.setenv("PATH", str(tmp_path))
     result = CliRunner().invoke(cli.app, ["--out", str(tmp_path / "run")])
     assert (result.exit_code, result.stdout) == (ExitCode.FAILED, "")
-    assert "make demo" in result.stderr
+    assert "npm" in result.stderr
     assert not (tmp_path / "run").exists()
 
 
