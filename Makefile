@@ -11,6 +11,7 @@ FORGE := node script/forge.mjs
 SLITHER := $(CURDIR)/var/slither
 DASHBOARD := orchestrator/dashboard
 OIDC_PROVIDER := tests/oidc
+ESLINT := tests/eslint
 TOOLS := var/tools
 VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' pyproject.toml)
 WHEEL := dist/collegium-$(VERSION)-py3-none-any.whl
@@ -66,7 +67,7 @@ $(VENV)/.demo $(VENV)/.ready: pyproject.toml constraints.txt
 require_packages = dpkg -s $(1) > /dev/null 2>&1 || { apt-get update -qq && apt-get install -y -qq --no-install-recommends $(1); }
 
 .PHONY: setup
-setup: $(VENV)/.ready $(addsuffix /node_modules/.ready,$(EVM) $(DASHBOARD) $(OIDC_PROVIDER)) ## install all dependencies below this folder; SYSTEM=1 adds the programs that the longer suites need (Debian, root, micromamba)
+setup: $(VENV)/.ready $(addsuffix /node_modules/.ready,$(EVM) $(DASHBOARD) $(OIDC_PROVIDER) $(ESLINT)) ## install all dependencies below this folder; SYSTEM=1 adds the programs that the longer suites need (Debian, root, micromamba)
 ifdef SYSTEM
 	@# The longer suites import some modules only in sandboxes, which cannot save bytecode. Some templates are not valid Python.
 	$(BIN)/python -W ignore -m compileall -qq -j 0 -x /tests/ $(VENV)/lib || true
@@ -98,6 +99,7 @@ endif
 check: setup ## check formatting, lint, types and import rules; DEEP=1 adds Slither's analysis of the contracts
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
+	$(ESLINT)/node_modules/.bin/eslint --config $(ESLINT)/config.mjs .
 	cd $(EVM) && $(FORGE) fmt --check
 	$(BIN)/mypy
 	$(BIN)/lint-imports

@@ -92,6 +92,8 @@ def test_invite_a_network_and_draft_its_admission(consortium: Consortium, admin:
         admin.get_by_label(f"Group {number}").fill(group)
     with admin.expect_navigation():
         press(admin, "Verify and draft admission")
+    expect_text(admin, message("action-admit", name="Emme Clinics"))
+    expect(admin.get_by_role("button", name="Sign with wallet")).to_be_visible()
 
 
 def test_each_failure_of_the_wallet_is_explained_and_signs_nothing(admin: Page, wallet: Wallet) -> None:

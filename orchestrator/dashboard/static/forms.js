@@ -1,4 +1,5 @@
 // Support for forms that a script must fill in before they are submitted.
+/* exported FormFailure, submitAfter */
 "use strict";
 
 /** A failure for which the form has a message, in its element with `data-failure="KIND"`. */

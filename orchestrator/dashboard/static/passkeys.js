@@ -10,7 +10,7 @@ for (const form of document.querySelectorAll("form[data-passkey]")) {
       const start = form.dataset.passkey === "add" ? SimpleWebAuthnBrowser.startRegistration : SimpleWebAuthnBrowser.startAuthentication;
       form.elements.credential.value = JSON.stringify(await start({ optionsJSON }));
       form.submit();
-    } catch (error) {
+    } catch {
       failure.hidden = false; // the user cancelled, or the device has no passkey
     }
   });

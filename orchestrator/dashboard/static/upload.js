@@ -1,4 +1,5 @@
 // Uploads a built task: its task.json and the files that it names. Other files in its folder are never sent.
+/* global FormFailure, submitAfter */
 "use strict";
 (function () {
   async function computeDigest(file) {

@@ -1,4 +1,5 @@
 // Asks a browser wallet (EIP-1193) for a council member's signature of a governance action (EIP-712).
+/* global FormFailure, submitAfter */
 "use strict";
 (function () {
   const USER_REJECTED = 4001;
