@@ -37,7 +37,7 @@ _NOT_READY: dict[int | str, dict[str, Any]] = {
 
 @open_router.get("/readyz", operation_id="readiness", responses=_NOT_READY)
 def readiness(services: ServicesDep, response: Response) -> ReadyResponse:
-    """Readiness probe. Returns 200 if the hub can work, otherwise 503 with the reasons."""
+    """Returns 200 if rounds can go on, otherwise 503 with the reasons. Route traffic by `/healthz`."""
     try:
         with services.database.read() as unit:
             not_ready, warnings = split_by_severity(load_endpoint_health(unit))

@@ -56,8 +56,9 @@ spec:
             httpGet: {path: /healthz, port: 8080}
             periodSeconds: 20
             timeoutSeconds: 10
+          # Not /readyz: when rounds cannot go on, an admin needs the dashboard most.
           readinessProbe:
-            httpGet: {path: /readyz, port: 8080}
+            httpGet: {path: /healthz, port: 8080}
             periodSeconds: 10
             timeoutSeconds: 10
           securityContext:
