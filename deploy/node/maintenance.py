@@ -15,6 +15,7 @@ from collegium.common.system.settings_file import update_setting
 from contracts.protocol.deployment import find_earlier_version
 from deploy.node.setup import (
     ENROLMENT_FILE,
+    ROTATED_KEYS_FOLDER,
     SERVER_KIT,
     get_members_folder,
     load_checked_config,
@@ -91,6 +92,7 @@ def _write_backup(config: NodeConfig, server_files: dict[Path, bytes], out: Back
     with open_backup(out, "node", config.file) as backup:
         add_operator_files(backup, home, config.api)
         backup.add_files(config.key_file, config.flower_key_file, *home.glob("*.key"))
+        backup.add_files(*(home / ROTATED_KEYS_FOLDER).glob("*.key"))
         archives = list(home.glob("contracts-*"))
         awaits_contracts = archives and not config.deployment_file.exists()
         backup.add_files(
@@ -166,7 +168,12 @@ def _retire_contracts(config: NodeConfig, archive: Path) -> None:
 
 MAINTENANCE = InstallationMaintenance(
     "node",
-    ("collegium-node.service", "collegium-node-api.service", "collegium-server.service"),
+    (
+        "collegium-node.service",
+        "collegium-node-api.service",
+        "collegium-server.service",
+        "collegium-signer.service",
+    ),
     back_up,
     finish_restore,
     upgrade,

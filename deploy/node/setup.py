@@ -46,6 +46,8 @@ from tier_local.nvflare.provisioning.members import find_members_folder
 
 ENROLMENT_FILE = "enrolment.json"
 KEY_FILE = "node.key"
+ROTATED_KEYS_FOLDER = "signing-keys"
+"""One folder for all later keys, so that it can be hidden from a service before they exist."""
 FEDERATION = Path("federation")
 CA_FOLDER, SERVER_KIT, ADMIN_KIT = (FEDERATION / name for name in ("ca", KitRole.SERVER, KitRole.ADMIN))
 _HEAD = """\

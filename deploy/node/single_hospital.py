@@ -18,7 +18,7 @@ from tier_local.nvflare.provisioning.provision import normalize_fingerprint
 
 TARGET = "collegium.target"
 _SERVICES = ("collegium-node", "collegium-node-api", "collegium-hospital", "collegium-hospital-api")
-"""The server's unit is already part of the node's."""
+"""The server's and the signer's units are already part of the node's."""
 _TARGET_UNIT = """\
 [Unit]
 Description=Collegium: a single hospital's node and site

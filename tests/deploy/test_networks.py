@@ -266,6 +266,7 @@ def restore(deployed: Consortium) -> None:
     hospital.follow(INSTALL_HOSPITAL)
     node.follow(MAINTENANCE_PAGE["node restore"] + MAINTENANCE_PAGE["node starts"])
     assert "User=collegium-server" in node.run("systemctl show collegium-server")
+    assert "MemoryMax=infinity" not in node.run("systemctl show collegium-server").split()
     provide_model(hospital)
     hospital.follow(MAINTENANCE_PAGE["hospital restore"], MODEL=MODEL)
     assert "paused" in run_json(hospital, "hospital status")["problems"]

@@ -40,7 +40,10 @@ MAX_COMMANDS = 12
 MODEL = "/srv/random-llama"
 PATIENTS = 1000
 WAIT_S = 600.0
-SERVICES = "collegium-node collegium-server collegium-node-api collegium-hospital collegium-hospital-api"
+SERVICES = (
+    "collegium-node collegium-signer collegium-server collegium-node-api "
+    "collegium-hospital collegium-hospital-api"
+)
 
 Pilot = dict[str, Machine]
 
@@ -199,6 +202,20 @@ def test_single_hospital_is_one_service_of_three_users(pilot: Pilot) -> None:
     machine = pilot["aurora"]
     assert read_property(machine, "User") == {"collegium-node", "collegium-server", "collegium-hospital"}
     assert read_property(machine, "ActiveState") == {"active"}
+    key = "/var/lib/collegium-node/node.key"
+    signer = machine.run("systemctl show --value -p MainPID collegium-signer").strip()
+    for unit, path, expected in (
+        ("signer", key, "yes"),
+        ("node", key, "no"),
+        ("node", f"/proc/{signer}/root{key}", "no"),
+    ):
+        target = f"--target $(systemctl show --value -p MainPID collegium-{unit})"
+        spaces = "--mount --user" if unit == "node" else "--mount"
+        user = "setpriv --reuid collegium-node --regid collegium-node --keep-groups"
+        command = (
+            f"nsenter {target} {spaces} --preserve-credentials {user} test -r {path} && echo yes || echo no"
+        )
+        assert machine.run(command).strip() == expected
     stop_services(machine)
     key = machine.file("/var/lib/collegium-hospital/kit/startup/client.key")
     before = key.read_bytes()

@@ -120,13 +120,18 @@ def render_unit(
         *("", "[Unit]", f"Description=Collegium: {description}", "StartLimitIntervalSec=0"),
         *("After=network-online.target", "Wants=network-online.target", *unit_directives),
         *("", "[Service]", f"User={user or owner_name(writable[0])}"),
-        "ExecStart=" + " ".join(_quote(str(word)).replace("$", "$$") for word in command),
+        render_command("ExecStart", command),
         render_paths_directive("ReadWritePaths", writable),
         f"ProtectHome={'read-only' if is_at_home else 'true'}",
         *(f"CapabilityBoundingSet={capabilities}", f"ProtectProc={protect_proc}", *directives, _HARDENING),
         *(("", "[Install]", f"WantedBy={wanted_by}") if wanted_by else ()),
     ]
     return "\n".join(lines) + "\n"
+
+
+def render_command(setting: str, words: Iterable[object]) -> str:
+    """Render a unit directive whose value is a command, given unquoted."""
+    return f"{setting}=" + " ".join(_quote(str(word)).replace("$", "$$") for word in words)
 
 
 def render_paths_directive(setting: str, paths: Iterable[Path], prefix: str = "") -> str:

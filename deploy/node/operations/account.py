@@ -25,7 +25,7 @@ from contracts.protocol.messages import GroupConsent, OwnerChange, PayeeChange
 from contracts.protocol.terms import DAY_S
 from deploy.node.node import NodeInstallation
 from deploy.node.operations.inputs import PAYER_KEY, MessageRelay, OwnerKey
-from deploy.node.setup import KEY_FILE
+from deploy.node.setup import KEY_FILE, ROTATED_KEYS_FOLDER
 from tier_global.daemon.membership import Group, GroupMessage, Member, read_group
 from tier_global.keys import SigningKey, create_key, read_key
 from tier_global.node.factory import connect_chain
@@ -74,11 +74,13 @@ def _rotate(
             f"this needs the key of the node's account, {config.address}: {remedy}", "wrong_key"
         )
     # The new key is on disk before it is on chain, so that an interrupted rotation can be repeated.
-    pending = home / _NEXT_KEY_FILE
+    (folder := home / ROTATED_KEYS_FOLDER).mkdir(mode=0o700, exist_ok=True)
+    pending = folder / _NEXT_KEY_FILE
     signer = (read_key(pending) if pending.exists() else create_key(pending)).address
-    file = home / f"signer-{signer}.key"
+    file = folder / f"signer-{signer}.key"
     with suppress(FileExistsError):
         os.link(pending, file)
+    sync_folder(folder)
     sync_folder(home)
     if connect_chain(config).node(config.address).signer != signer:
         progress("waiting for the new key to appear on chain")
@@ -86,7 +88,7 @@ def _rotate(
     with locked_folder(home):
         if config.wallet is not None:
             update_setting(config.file, "wallet", None)
-        update_setting(config.file, "key_file", file.name)
+        update_setting(config.file, "key_file", str(file.relative_to(home)))
     pending.unlink()
     return {"signer": signer, "key_file": str(file)}
 

@@ -73,3 +73,17 @@ def test_only_a_server_on_a_low_port_gets_a_capability(file: Path, port: int, pr
     )
     units = render_node_units(file, config, port)
     assert [name for name, text in units.items() if "AmbientCapabilities=CAP_NET_BIND" in text] == privileged
+
+
+def test_only_the_signers_unit_sees_the_keys_and_the_server_has_a_memory_limit(file: Path) -> None:
+    home = file.parent
+    config = NodeConfig.load(file).model_copy(
+        update={"server_kit": home / "kit", "signer_socket": home / "s"}
+    )
+    config.server_kit.mkdir()
+    units = render_node_units(file, config, None)
+    node, signer, server = (units[f"collegium-{name}.service"] for name in ("node", "signer", "server"))
+    assert ("--only=signer" in signer, "--only=signer" in node) == (True, False)
+    for hidden in (f"-{config.key_file}", f"-{home}/signing-keys", "PrivateUsers=true"):
+        assert (hidden in node, hidden in signer) == (True, False)
+    assert "MemoryMax=" in server
