@@ -9,6 +9,12 @@ from pydantic import AfterValidator, Field
 from pydantic_core import PydanticCustomError
 
 _LOOKALIKE_SCRIPTS = {"LATIN", "GREEK", "CYRILLIC"}
+_TO_LATIN = str.maketrans(
+    "\u0430\u0435\u043e\u0440\u0441\u0443\u0445\u0456\u0458\u0455"
+    "\u0410\u0412\u0415\u041a\u041c\u041d\u041e\u0420\u0421\u0422\u0425\u0406\u0408\u0405"
+    "\u03bf\u03bd\u0391\u0392\u0395\u0396\u0397\u0399\u039a\u039c\u039d\u039f\u03a1\u03a4\u03a5\u03a7",
+    "aeopcyxijsABEKMHOPCTXIJSovABEZHIKMNOPTYX",
+)
 
 
 def _parse_name(text: str, separators: str, code: LiteralString, rule: LiteralString) -> str:
@@ -39,6 +45,11 @@ TaskName = Annotated[
     AfterValidator(partial(_parse_name, separators="-", code="invalid_task_name", rule=_TASK_RULE)),
 ]
 """Safe as a file's name and in a shell."""
+
+
+def look_alike(one: str, other: str) -> bool:
+    """Return whether two names are equal but for Cyrillic or Greek letters that look like Latin ones."""
+    return one.translate(_TO_LATIN) == other.translate(_TO_LATIN)
 
 
 def slugify(name: str) -> str:

@@ -14,6 +14,7 @@ import time
 from collections.abc import Mapping, Sequence, Set
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from itertools import count
 from pathlib import Path, PurePath
 
 from tests.support.paths import REPOSITORY
@@ -208,7 +209,12 @@ SUITES: Mapping[str, Sequence[Batch]] = {
     ],
     "packaging": [
         Batch(("deploy/containers/test_release.py",), 3, ("pyproject.toml", "constraints.txt"), processes=1),
-        Batch(("deploy/test_install.py",), 6, ("setup.py", "deploy/hub/builtin_chain/anvil.py"), processes=1),
+        Batch(
+            ("deploy/test_install.py",),
+            4,
+            ("setup.py", "deploy/hub/builtin_chain/anvil.py"),
+            shares_fixtures=False,
+        ),
         Batch(
             ("deploy/containers",),
             19,
@@ -236,13 +242,17 @@ ALWAYS = ("core", "services")
 def plan_week(batches: Mapping[str, Batch]) -> list[list[str]]:
     """Return the names of each weekday's batches, Monday first, so that the days take about equally long.
 
-    Each batch goes to the day that is shortest so far, starting with the longest (Graham, 1969). The longest
-    fall on the weekend.
+    Each batch goes to the first day with room, starting with the longest, for the shortest day at which all fit
+    (MULTIFIT). The longest fall on the weekend.
     """
-    days: list[list[str]] = [[] for _ in calendar.day_name]
-    for name in sorted(batches, key=lambda name: -batches[name].minutes):
-        min(reversed(days), key=lambda day: sum(batches[each].minutes for each in day)).append(name)
-    return days
+    for limit in count(sum(each.minutes for each in batches.values()) // len(calendar.day_name)):
+        days: list[list[str]] = [[] for _ in calendar.day_name]
+        for name in sorted(batches, key=lambda name: -batches[name].minutes):
+            free = (day for day in days if sum(batches[each].minutes for each in (*day, name)) <= limit)
+            next(free, []).append(name)
+        if sum(map(len, days)) == len(batches):
+            break
+    return days[::-1]
 
 
 WEEKLY = {name: batch for name, batch in BATCHES.items() if not name.startswith(ALWAYS)}

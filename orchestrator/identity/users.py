@@ -12,7 +12,7 @@ from collegium.common.web.audit_context import set_audit_caller, set_audit_subje
 from collegium.common.web.errors import ConflictError, NotAllowedError, NotFoundError, UnprocessableError
 from collegium.common.web.keyset import Key, Page
 from contracts.api.identity import TicketResponse, UserResponse
-from contracts.names import DisplayName
+from contracts.names import DisplayName, look_alike
 from contracts.protocol.messages import Address
 from orchestrator.chain.projection.lookups import require_node
 from orchestrator.common.clock import WallClock
@@ -61,7 +61,8 @@ class UserService:
         with self.database.write() as unit:
             if request.node is not None:
                 require_node(unit, request.node)
-            if _find_user(unit, "passkey", request.name) is not None:
+            names = unit.scalars(select(UserRecord.subject).filter_by(sign_in_method="passkey")).all()
+            if any(look_alike(each, request.name) for each in names):
                 raise ConflictError(f"somebody is named {request.name!r} already", code="name_taken")
             if unit.count(UserRecord, UserRecord.sign_in_method == "passkey") >= MAX_USERS:
                 raise ConflictError(f"the hub keeps {MAX_USERS} users; remove some, or use single sign-on")

@@ -8,6 +8,7 @@ from collegium.common.web.audit_context import set_audit_subject
 from collegium.common.web.errors import ConflictError, NotAllowedError, NotFoundError, UnavailableError
 from collegium.common.web.keyset import NEWEST, Key, Page
 from contracts.api.council import CouncilResponse, GovernanceActionResponse
+from contracts.names import look_alike
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import (
     Admit,
@@ -205,7 +206,7 @@ class GovernanceActionService:
         Raises:
             ConflictError: A node with this name was admitted, or its admission is pending.
         """
-        for holder in [node for node, its in unit[NameRepository].names().items() if its == name]:
+        for holder in [node for node, its in unit[NameRepository].names().items() if look_alike(its, name)]:
             last = self._latest_by_topic(unit, holder)
             if unit[ProjectionRepository].node(holder) is not None or (
                 last is not None and last.status != "expired"

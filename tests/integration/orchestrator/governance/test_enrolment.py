@@ -243,7 +243,7 @@ def test_only_an_admin_invites_reads_and_decides(rig: Rig) -> None:
         {"ttl_s": 1},
         {"ttl_s": 1 << 40},
         {"network": ""},
-        {"network": "\u00e9"},
+        {"network": "\u202e"},
     ):
         body = {"network": "x", "group": 1, **changes}
         assert rig.admin.post("/v1/enrolments/invites", json=body).status_code == 422

@@ -68,7 +68,7 @@ def test_users_are_validated_and_limited(rig: Rig, monkeypatch: pytest.MonkeyPat
         rig.admin.post("/v1/users", json=dict(zip(("name", "role", "node"), each, strict=True)))
         for each in bodies
     ]
-    assert [each.status_code for each in responses] == [201, 409, 422, 404, 422, 422, 201, 409]
+    assert [each.status_code for each in responses] == [201, 409, 422, 404, 422, 409, 201, 409]
 
 
 def test_scoped_token_cannot_add_users(rig: Rig) -> None:

@@ -60,7 +60,7 @@ def test_a_task_differs_from_its_template_only_in_name_purpose_and_schedule(temp
 @pytest.mark.parametrize(
     ("fields", "invalid"),
     [
-        ({"name": "Wards"}, "name"),
+        ({"name": "a/b"}, "name"),
         ({"purpose": "x" * 301}, "purpose"),
         ({"purpose": "\x00"}, "purpose"),
         ({"requested_nodes": ["0x" + "11" * 20]}, "requested_nodes"),
