@@ -242,7 +242,7 @@ ALWAYS = ("core", "services")
 def plan_week(batches: Mapping[str, Batch]) -> list[list[str]]:
     """Return the names of each weekday's batches, Monday first, so that the days take about equally long.
 
-    Each batch goes to the first day with room, starting with the longest, for the shortest day at which all fit
+    Each batch goes to the first day with room, longest first, under the lowest limit at which all fit
     (MULTIFIT). The longest fall on the weekend.
     """
     for limit in count(sum(each.minutes for each in batches.values()) // len(calendar.day_name)):

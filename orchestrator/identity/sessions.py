@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 
 from sqlalchemy import delete, select
 
-from collegium.common.web.audit_context import set_audit_caller
+from collegium.common.web.audit_context import set_audit_caller, set_audit_subject
 from collegium.common.web.errors import NotFoundError, UnauthenticatedError
 from collegium.common.web.keyset import Key, Page
 from collegium.common.web.tokens import hash_secret
@@ -125,6 +125,7 @@ class SessionService:
             record = unit.get(SessionRecord, session)
             if record is None or record.kind != "session":
                 raise NotFoundError(f"there is no session {session}")
+            set_audit_subject(record.name)
             revocation.LINEAGE.revoke(unit, record)
 
     def close(self, secret: str) -> None:

@@ -9,6 +9,7 @@ from functools import cache, partial
 
 from sqlalchemy import select
 
+from collegium.common.web.audit_context import set_audit_subject
 from collegium.common.web.errors import ConflictError, NotFoundError, UnprocessableError
 from contracts.api.lineage import find_descendants
 from contracts.api.withdrawals import ModelRef, Remedy, WithdrawalResponse
@@ -81,6 +82,7 @@ class WithdrawalService:
         """
         with self.database.write() as unit:
             found = load_withdrawal(unit, number)
+            set_audit_subject(None, task=found.task, node=found.node)
             if (found.remedy, found.next_task, found.reason) == (remedy, next_task, reason):
                 return found
             if next_task is not None:

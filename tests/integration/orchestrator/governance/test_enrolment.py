@@ -110,8 +110,8 @@ def test_enrolment_from_invite_to_chain(rig: Rig) -> None:
     assert recorded == [
         ("admin", "admin", "invite_network", None),
         ("aurora", "invited network", "enrol", ACCOUNT),
-        ("admin", "admin", "approve_enrolment", None),
-        ("admin", "admin", "submit_action", None),
+        ("admin", "admin", "approve_enrolment", ACCOUNT),
+        ("admin", "admin", "submit_action", ACCOUNT),
     ]
 
 
