@@ -1,6 +1,6 @@
 """The tables of a node's or a hospital's API."""
 
-from sqlalchemy import MetaData, Text, inspect
+from sqlalchemy import MetaData, Text
 from sqlalchemy.orm import Mapped, mapped_column
 
 from collegium.common.access.audit_log import AuditLogRow, RefusalCount
@@ -10,7 +10,6 @@ from collegium.common.database.unit_of_work import UnitOfWork
 from collegium.common.notifications.tables import SentNotice
 from contracts.audit.log import AuditEntry
 from contracts.digests import sha256_digest
-from contracts.versions import FormatError
 
 _TABLES = MetaData()
 """Kept apart from the hub's tables, because one process may load both."""
@@ -63,13 +62,6 @@ LINEAGE = CredentialTree({TokenRow: TOKEN_KIND}, lambda: _TABLES)
 
 
 def create_tables(unit: UnitOfWork) -> None:
-    """Create the missing tables. Needs a write transaction.
-
-    Raises:
-        FormatError: The database is from before the first release.
-    """
-    if inspect(unit.connection()).has_table("tokens"):
-        message = "the API's database is from before release 0.2.0: start the API of that release once"
-        raise FormatError(message, "older_format")
+    """Create the missing tables. Needs a write transaction."""
     shared = [Base.metadata.tables[each.__tablename__] for each in (AuditLogRow, RefusalCount, SentNotice)]
     _TABLES.create_all(unit.connection(), [*_TABLES.tables.values(), *shared])

@@ -22,7 +22,6 @@ from collegium.common.machine.errors import MachineStateError
 from collegium.common.system.api_settings import ApiSettings
 from collegium.common.web import rate_limiter
 from collegium.common.web.errors import UnauthenticatedError
-from contracts.versions import FormatError
 from deploy.node import api as node
 from tests.support.operator_api import authorize, open_client
 from tests.support.waiting import until
@@ -235,15 +234,6 @@ def test_tampering_with_the_audit_log_is_found(client: TestClient, file: Path, t
     with closing(sqlite3.connect(file.with_name("api") / "api.sqlite")) as database, database:
         database.execute(tampering)
     assert len(client.get("/v1/audit/check").json()["problems"]) == 1
-
-
-def test_a_database_from_before_the_first_release_is_refused(file: Path) -> None:
-    file.with_name("api").mkdir()
-    with closing(sqlite3.connect(file.with_name("api") / "api.sqlite")) as database:
-        database.execute("CREATE TABLE tokens (id INTEGER PRIMARY KEY)")
-    with pytest.raises(FormatError) as raised:
-        ApiStore(file).list_tokens()
-    assert raised.value.code == "older_format"
 
 
 def test_docs_load_everything_from_the_machine(client: TestClient) -> None:
