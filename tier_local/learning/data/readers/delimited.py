@@ -53,13 +53,14 @@ class Dialect:
     """A CSV dialect.
 
     Unless it `is_quoted`, a quotation mark is an ordinary character. If it `is_tight`, the rows have no space
-    after their commas or semicolons, as prose does.
+    after their commas or semicolons, as prose does. If it `is_escaped`, no quotation mark is a stray one.
     """
 
     separator: str
     is_quoted: bool
     table: TableShape
     is_tight: bool
+    is_escaped: bool = False
 
     @classmethod
     def detect(cls, file: TextFile, head: str) -> "Dialect":
@@ -81,10 +82,12 @@ class Dialect:
         quoted = max(
             (try_dialect(each, True) for each in (declared[1] if declared else _SEPARATORS)), key=rank
         )
+        if not (faults := sum(quoted._count_faults(file))):
+            return quoted
+        if quoted._shows_escaping(file):
+            return replace(quoted, is_escaped=True)
         literal = try_dialect(quoted.separator, False)
         if literal.table.names != quoted.table.names:
-            return quoted
-        if not (faults := sum(quoted._count_faults(file))):
             return quoted
         # A stray quotation mark can hide all of the first rows.
         if literal.table.keys and not quoted.table.keys:
@@ -143,10 +146,25 @@ class Dialect:
                 else:
                     yield any(len(cell) > 1 and cell[0] == cell[-1] == '"' for cell in cells)
 
+    def _shows_escaping(self, file: TextFile) -> bool:
+        """Return whether all quotation marks follow RFC 4180, and clear rows show that it is no chance."""
+        examples = 0
+        for span in self._read_spans(file):
+            if span.cells is None:
+                return False
+            text, escaped = (
+                "".join(span.lines),
+                [each.replace('"', '""') for each in span.cells if '"' in each],
+            )
+            if not all(f'"{each}"' in text for each in escaped):
+                return False
+            examples += bool(escaped or len(span.lines) > 1) and not self._find_fault(span)
+        return examples > _MAX_STRAY_PAIRS
+
     def _find_fault(self, span: _Span) -> str | None:
         if span.cells is None:
             return _UNBALANCED
-        if len(span.lines) > 1 and self._joins_rows(span.lines):
+        if len(span.lines) > 1 and not self.is_escaped and self._joins_rows(span.lines):
             return _JOINED
         if not self.table.fits(span.cells):
             return _BROKEN if len(span.cells) < len(self.table.names) else _TOO_WIDE

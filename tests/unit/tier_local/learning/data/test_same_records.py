@@ -223,6 +223,22 @@ def test_a_quoted_notes_lines_never_become_rows(tmp_path, line, first, every):
     assert all("quotation marks join" in str(each) for each in found if not isinstance(each, dict))
 
 
+@pytest.mark.parametrize("quoting", [csv.QUOTE_MINIMAL, csv.QUOTE_ALL])
+@pytest.mark.parametrize("separator", ",\t")
+@pytest.mark.parametrize("first", ["mrn", "name"])
+@pytest.mark.parametrize("other", ["\nfever", ' of 2"'])
+def test_a_file_that_escapes_its_texts_loses_no_row(tmp_path, quoting, separator, first, other):
+    rows, path = draw_notes(random.Random(0), [first, "text"]), tmp_path / "notes"
+    for row in rows[:3]:
+        row["text"] += other
+    rows[20]["text"] += f"\n2019{separator}stent" * 3
+    pd.DataFrame(rows).to_csv(path, sep=separator, quoting=quoting, index=False)
+    assert [row.fields for row in open_tables(path)[0].rows()] == rows
+    # One mark without its escape shows that the others may be stray too.
+    path.write_text(f'{path.read_text()}1060{separator}a cut of 2" or more')
+    assert rows[20] not in [row.fields for row in open_tables(path)[0].rows()]
+
+
 @pytest.mark.parametrize("compression", ["zstd", "none"])
 def test_a_huge_parquet_cell_is_refused(tmp_path, monkeypatch, compression):
     monkeypatch.setattr("tier_local.learning.data.readers.arrow._MAX_ROW_MIB", 1)
