@@ -228,9 +228,9 @@ class DatasetProtection:
             changes = {"records_digest": hash_record_lines(files), "refresh_digests": ()}
             self._save(policy, current.model_copy(update=changes))
 
-    def preview(self, records: IncomingRecords, choices: Registration) -> RegistrationEffects:
-        """Return what `registering` would yield, or raise as it would. Changes nothing."""
-        return self._plan(read_policy(self._site.policy_file), records, choices).effects
+    def preview(self, policy: Policy, records: IncomingRecords, choices: Registration) -> RegistrationEffects:
+        """Return what `registering` would yield under a policy, or raise as it would. Changes nothing."""
+        return self._plan(policy, records, choices).effects
 
     @contextmanager
     def registering(self, records: IncomingRecords, choices: Registration) -> Iterator[RegistrationEffects]:

@@ -68,7 +68,7 @@ def audit_leakage(
         if spec is None:
             raise bad_input("there is no task to audit: give one with --spec")
         if data is None:
-            dataset = choose_dataset(hospital, spec, dataset)
+            dataset = choose_dataset(hospital.read_policy(), spec, dataset)
             trial = prepare_audit(hospital, spec, dataset, print_status)
             source = f"{hospital.settings.name}, data set {dataset}"
         else:

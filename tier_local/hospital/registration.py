@@ -35,7 +35,8 @@ from tier_local.learning.plugins import store as plugins
 from tier_local.site.erased import ERASED_FILE, ErasedRecords
 from tier_local.site.forecast import review_forecast
 from tier_local.site.policy import consent
-from tier_local.site.policy.schema import ROUND_USES
+from tier_local.site.policy.approval import with_grant
+from tier_local.site.policy.schema import ROUND_USES, Grant, Policy
 
 if TYPE_CHECKING:
     from tier_local.learning.data.split import Split
@@ -141,9 +142,9 @@ def delete_dataset(hospital: Hospital, name: str, *, revoke_tasks: bool) -> None
             folder.rmdir()
 
 
-def choose_dataset(hospital: Hospital, spec: TaskSpec, name: str | None) -> str:
+def choose_dataset(policy: Policy, spec: TaskSpec, name: str | None) -> str:
     """Return the data set that the hospital chose for a task: `name`, or else the one in its grant."""
-    if (grant := hospital.read_policy().grants.get(spec.digest)) is None:
+    if (grant := policy.grants.get(spec.digest)) is None:
         if name is None:
             raise bad_input("the task is not approved, so name a data set with --dataset", "no_dataset")
         return name
@@ -168,7 +169,7 @@ def find_dataset_task(hospital: Hospital, name: str) -> TaskSpec:
 def require_registrable(hospital: Hospital, spec: TaskSpec, choices: Registration) -> None:
     """Raise if no file at all could be registered for a task, as when that drops another's columns."""
     hospital.require_own_data_folder()
-    dataset = hospital.get_protection(choose_dataset(hospital, spec, choices.dataset))
+    dataset = hospital.get_protection(choose_dataset(hospital.read_policy(), spec, choices.dataset))
     if not choices.revoke_others:
         dataset.require_unbroken(
             hospital.read_policy(), spec, lambda other: find_conflicts(spec.data, other.data)
@@ -207,7 +208,9 @@ def check_dataset(
             return _summarize(hospital, checked, hash_patients(hospital, checked.patients))
         with hospital.lock_records():
             hashes = hash_patients(hospital, checked.patients)
-            dataset, records, erased, report = _prepare(hospital, spec, checked, hashes, register, mapping)
+            dataset, records, erased, report = _prepare(
+                hospital, hospital.read_policy(), spec, checked, hashes, register, mapping
+            )
             with dataset.registering(records, register) as effects:
                 hospital.write_provenance(dataset.name, records.provenance)
                 write_lines(dataset.folder, records.files)
@@ -253,8 +256,10 @@ def preview_dataset(
             )
             checked.require_mostly_kept(mapping.max_left_out)
             require_registrable(hospital, spec, register)
-            prepared = _prepare(hospital, spec, checked, hashes, register, mapping)
-            effects = prepared.dataset.preview(prepared.records, register)
+            prepared = _prepare(
+                hospital, policy := hospital.read_policy(), spec, checked, hashes, register, mapping
+            )
+            effects = prepared.dataset.preview(policy, prepared.records, register)
             return preview.model_copy(
                 update={"report": prepared.records.provenance.report, **asdict(effects)}
             )
@@ -265,13 +270,22 @@ def preview_dataset(
 
 
 def rehearse_registration(
-    hospital: Hospital, spec: TaskSpec, file: Path, progress: Callable[[str], None], choices: Registration
+    hospital: Hospital,
+    spec: TaskSpec,
+    file: Path,
+    progress: Callable[[str], None],
+    grant: Grant,
+    waiver: str | None,
 ) -> None:
-    """Raise if `check_dataset` would refuse to register a file as it is. Stores nothing."""
+    """Raise if `check_dataset` would refuse a file as it is, after this grant and waiver. Stores nothing."""
+    waived = hospital.get_protection(grant.dataset).with_waiver(hospital.read_policy(), waiver)
+    policy, choices = with_grant(waived, spec.digest, grant), Registration(grant.dataset)
     with hiding_folder(file):
         checked = _check_file(hospital, spec, file, (), NO_MAPPING, progress)
         checked.require_mostly_kept(NO_MAPPING.max_left_out)
-        _prepare(hospital, spec, checked, hash_patients(hospital, checked.patients), choices, NO_MAPPING)
+        hashes = hash_patients(hospital, checked.patients)
+        prepared = _prepare(hospital, policy, spec, checked, hashes, choices, NO_MAPPING)
+        prepared.dataset.preview(policy, prepared.records, choices)
 
 
 def _check_file(
@@ -319,6 +333,7 @@ def _build_report(summary: Mapping[str, Any]) -> DatasetReport:
 
 def _prepare(
     hospital: Hospital,
+    policy: Policy,
     spec: TaskSpec,
     checked: "CheckResult",
     hashes: Sequence[bytes],
@@ -328,7 +343,7 @@ def _prepare(
     from tier_local.learning.data.identifier_columns import require_known_patients
     from tier_local.learning.tasks.check import split_lines
 
-    dataset = hospital.get_protection(choose_dataset(hospital, spec, choices.dataset))
+    dataset = hospital.get_protection(choose_dataset(policy, spec, choices.dataset))
     if spec.privacy and spec.privacy.unit == "patient" and not checked.patients:
         raise MachineStateError(
             "the task protects patients, so the file needs a patient column", "no_patient_column"
@@ -345,7 +360,7 @@ def _prepare(
         require_known_patients(checked.layouts, one_row_per_person=not hashes)
     is_per_patient = spec.privacy is not None and spec.privacy.unit == "patient"
     units = len(set(hashes)) if is_per_patient else len(checked.lines)
-    dataset.require_small_delta(policy := hospital.read_policy(), spec, units)
+    dataset.require_small_delta(policy, spec, units)
     validates_only = policy.validates_only(spec.digest)
     # With the withdrawn records, so that the same export gives the files that their erasure has left.
     split, export = split_lines(

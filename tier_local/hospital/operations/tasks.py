@@ -31,7 +31,6 @@ from contracts.task.plugin import MAX_PLUGIN_BYTES
 from tier_local.common.files import mmap_file
 from tier_local.common.network import SiteName
 from tier_local.hospital import decisions, plugins, review
-from tier_local.hospital.datasets import Registration
 from tier_local.hospital.decisions import StartCheck
 from tier_local.hospital.hospital import Hospital
 from tier_local.hospital.operations import datasets, models
@@ -273,7 +272,7 @@ def approve_task(
             models.fetch_model.perform(caller, hospital=hospital, digest=digest, spec=spec)
             if reviewed is not None:
                 _confirm_forecast(hospital, spec, grant, records.save(), reviewed, asks=asks)
-        _require_registrable(hospital, spec, grant.dataset, records.save(), progress)
+        _require_registrable(hospital, spec, grant, waiver, records.save(), progress)
         approve(progress)
         _register_first_records(hospital, caller, spec, grant.dataset, records)
         return review.review_task(hospital, spec)
@@ -298,16 +297,21 @@ def _confirm_forecast(
 
 
 def _require_registrable(
-    hospital: Hospital, spec: TaskSpec, dataset: str, file: Path, progress: Callable[[str], None]
+    hospital: Hospital,
+    spec: TaskSpec,
+    grant: Grant,
+    waiver: str | None,
+    file: Path,
+    progress: Callable[[str], None],
 ) -> None:
     """Refuse the records before their task is approved."""
     try:
         with translate_errors():
-            rehearse_registration(hospital, spec, file, progress, Registration(dataset))
+            rehearse_registration(hospital, spec, file, progress, grant, waiver)
     except CommandError as error:
         message = (
             f"{error}. The task is not approved. To pass any option named above, approve without "
-            f"--records, and then run `collegium hospital dataset FILE --register --dataset {dataset}`"
+            f"--records, and then run `collegium hospital dataset FILE --register --dataset {grant.dataset}`"
         )
         raise CommandError(message, code=error.code, exit_code=error.exit_code) from error
 

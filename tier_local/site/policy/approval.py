@@ -176,10 +176,7 @@ def approve_task(
         raise InvalidInputError(f"{digest!r} is not a spec digest: 0x and 64 lowercase hex digits are needed")
     with locked_folder(policy_file.parent):
         require_decision(policy := read_policy(policy_file), digest, seen)
-        policy = amend(policy)
-        refusals = tuple(each for each in policy.refusals if each != digest)
-        changes = {"grants": policy.grants | {digest: grant}, "refusals": refusals}
-        replace_policy(policy_file, policy.model_copy(update=changes))
+        replace_policy(policy_file, with_grant(amend(policy), digest, grant))
 
 
 def refuse_task(policy_file: Path, digest: str, seen: str | None = None) -> None:
@@ -189,6 +186,12 @@ def refuse_task(policy_file: Path, digest: str, seen: str | None = None) -> None
         policy = without_grants(policy, [digest])
         refusals = tuple(dict.fromkeys((*policy.refusals, digest)))[-_MAX_REFUSALS:]
         replace_policy(policy_file, policy.model_copy(update={"refusals": refusals}))
+
+
+def with_grant(policy: Policy, digest: str, grant: Grant) -> Policy:
+    """Return the policy with this grant in place of the task's earlier grant or refusal."""
+    refusals = tuple(each for each in policy.refusals if each != digest)
+    return policy.model_copy(update={"grants": policy.grants | {digest: grant}, "refusals": refusals})
 
 
 def without_grants(policy: Policy, digests: Collection[str]) -> Policy:

@@ -118,6 +118,17 @@ def test_an_approval_registers_only_the_first_records(site: Site, private: Draft
     assert refused["error"]["code"] == "dataset_exists"
 
 
+@pytest.mark.parametrize(
+    ("name", "options", "code"),
+    [("private", ["--waive"], "dataset_in_use"), ("per_record", [], "privacy_required")],
+)
+def test_refused_records_leave_no_approval_and_no_waiver(site, request, name, options, code):
+    file, before = write_rows(site.home / "upload.jsonl", PATIENT_ROWS), site.hospital.read_policy()
+    command = ["hospital", "approve", "--spec", request.getfixturevalue(name).file, "--config", site.home]
+    refused = test_backup.run(*command, "--yes", "--records", file, *options, exit_code=3)
+    assert (refused["error"]["code"], site.hospital.read_policy()) == (code, before)
+
+
 def test_an_approval_predicts_for_the_patients_of_its_file(site: Site, private: DraftedTask) -> None:
     file = write_rows(site.home / "upload.jsonl", PATIENT_ROWS * 2)
     command = ["hospital", "approve", "--spec", private.file, "--dataset=stays", "--config", site.home]
