@@ -57,7 +57,8 @@ def refuse_divided_notes(file: RowFile, layout: Layout) -> None:
             if own := get_nested(fields, key):
                 line = str(fields.get(part))
                 other_line, other = first.setdefault((key, part, str(own), prose.patient), (line, prose))
-                is_note = keys or prose.is_long or other.is_long
+                # A `part` or a `line` may also name a limb or a catheter.
+                is_note = keys or (line[:1].isdecimal() and (prose.is_long or other.is_long))
                 if is_note and line != other_line and prose.hashes != other.hashes:
                     raise InvalidInputError(
                         f"{file.path} spreads a note over several rows (first: {file.unit} {number}), which "

@@ -64,6 +64,7 @@ def test_a_note_in_several_rows_is_refused():
         ({"mrn": (1, None)}, "warned"),
         ({"note_id": (7, 8), "row_id": (1, 2)}, "clean"),
         ({"seq": (1, 2)}, "clean"),
+        ({"part": ("chest", "knee")}, "clean"),
     ],
 )
 def test_other_forms_of_a_note_in_several_rows_are_named(columns, outcome):
