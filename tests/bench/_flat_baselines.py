@@ -23,7 +23,7 @@ from tier_local.learning.data.records import TRAINING_FILE, count_lines
 from tier_local.learning.training.local import search_learning_rate
 
 _STORE = (make_scratch_folder() if TINY else Path(__file__).parent) / "flat_baselines.json"
-_FIRST_RATE, _LOWEST_RATE = 0.004, 0.002
+_FIRST_RATE, _LOWEST_RATE = 0.004, 0.0001
 
 
 @dataclass(frozen=True)
@@ -59,23 +59,30 @@ class Baseline:
 
         Between the rates on both sides of the limit, the losses are interpolated.
         """
-        candidates, tried = [], []
+        runs: dict[tuple[str, float], Result] = {}
+
+        def run(shape: str, rate: float) -> Result:
+            if (shape, rate) not in runs:
+                runs[shape, rate] = self._run(name, task, shape, rate, needs_attack=True)
+            return runs[shape, rate]
+
+        candidates = []
         for shape in self.shapes:
-            rate, below = _LOWEST_RATE, None
+            rate = _FIRST_RATE / 2
+            while run(shape, rate).attack_auc > max_auc and rate > _LOWEST_RATE:
+                rate /= 2
             while True:
-                run = self._run(name, task, shape, rate, needs_attack=True)
-                tried.append(f"{shape} at {rate:g}: {run.test_nats:.3f}, AUC {run.attack_auc:.3f}")
-                if below and run.validation_nats >= below.validation_nats:
+                low, high = run(shape, rate), run(shape, rate := 2 * rate)
+                if high.attack_auc > max_auc or high.validation_nats >= low.validation_nats:
                     break
-                losses = np.array([run.validation_nats, run.test_nats])
-                if below and run.attack_auc > max_auc:
-                    share = (run.attack_auc - max_auc) / max(1e-9, run.attack_auc - below.attack_auc)
-                    losses += min(1, share) * (candidates[-1] - losses)
-                candidates.append(losses)
-                if run.attack_auc > max_auc:
-                    break
-                rate, below = 2 * rate, run
-        return float(min(candidates, key=lambda each: each[0])[1]), "; ".join(tried)
+            share = np.clip((max_auc - low.attack_auc) / max(1e-9, high.attack_auc - low.attack_auc), 0, 1)
+            low_2, high_2 = (np.array([each.validation_nats, each.test_nats]) for each in (low, high))
+            candidates += [tuple(low_2), tuple(low_2 + share * (high_2 - low_2))]
+        tried = (
+            f"{key[0]} at {key[1]:g}: {each.test_nats:.3f}, AUC {each.attack_auc:.3f}"
+            for key, each in runs.items()
+        )
+        return float(min(candidates)[1]), "; ".join(tried)
 
     def _run(self, name: str, task: Task, shape: str, rate: float, *, needs_attack: bool = False) -> Result:
         if TINY:
