@@ -196,7 +196,8 @@ class Draft(BaseModel):
         for path in _OPTIONAL_KEYS:
             if get_setting(spec, path) is False:
                 _take(spec, path)
-        if get_setting(spec, "training.schedule.shape", "constant") != "constant":
+        decays = get_setting(spec, "training.schedule.shape", "constant") != "constant"
+        if decays or get_setting(spec, "training.single_pass"):
             _put(spec, "training.schedule.rounds", rounds)
         if spec.get("privacy"):
             noise = dict.fromkeys(_list_noise_keys(spec), MAX_NOISE)

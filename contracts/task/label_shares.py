@@ -60,7 +60,10 @@ def aggregate_proposals(
 
 
 def _find_bias(adapter: Tensors) -> str:
-    return max((name for name in adapter if name.endswith(".bias")), default="")
+    """Return the name of the last layer's bias. Layer 10 comes after layer 8."""
+    return max(
+        (name for name in adapter if name.endswith(".bias")), key=lambda name: (len(name), name), default=""
+    )
 
 
 def _list_sizes(contributions: Sequence[Contribution]) -> list[int]:
@@ -76,12 +79,12 @@ def _pool_intercept(contributions: Sequence[Contribution], name: str, capped: Fl
         size * each.tensors[name].astype(np.float64) for each, size in zip(contributions, sizes, strict=True)
     ]
     change = np.cumsum(terms, axis=0)[-1] / sum(sizes) - capped
-    return np.asarray(capped + change.clip(-MAX_INTERCEPT_CHANGE, MAX_INTERCEPT_CHANGE), capped.dtype)
+    return np.asarray(capped + change.clip(-MAX_INTERCEPT_CHANGE, MAX_INTERCEPT_CHANGE), np.float32)
 
 
 def _exponentiate(values: Float64Array) -> Float64Array:
     """Approximate `exp` by products, because its last bit differs between machines."""
-    powers = 1 + values / 2**_SQUARINGS
+    powers: Float64Array = 1 + values / 2**_SQUARINGS
     for _ in range(_SQUARINGS):
         powers = powers * powers
     return powers

@@ -52,12 +52,12 @@ class Schedule(SpecModel):
     shape: Literal["constant", "cosine", "linear", "warmup_stable_decay"] = "constant"
     """The decay after the warm-up, to 10% of the peak. ``warmup_stable_decay`` falls in the last third."""
     rounds: Annotated[int, Field(ge=1, le=100_000)] | None = None
-    """The rounds until the decay ends. A draft's ``rounds`` sets it."""
+    """The rounds until the decay ends, and of a ``single_pass``. A draft's ``rounds`` sets it."""
 
     @model_validator(mode="after")
     def _check_rounds(self) -> Self:
-        if (self.rounds is None) != (self.shape == "constant"):
-            raise ValueError("set rounds for a shape that decays, and omit it for constant")
+        if self.rounds is None and self.shape != "constant":
+            raise ValueError("set rounds for a shape that decays")
         return self
 
     def starts_at_peak(self, round_number: int) -> bool:
@@ -66,7 +66,7 @@ class Schedule(SpecModel):
 
     def compute_decay(self, fraction: float) -> float:
         """Return the learning rate as a share of its peak, after this fraction of a decaying schedule."""
-        fraction = min(1.0, fraction)
+        fraction = 0.0 if self.shape == "constant" else min(1.0, fraction)
         if self.shape == "cosine":
             decay = (1 + math.cos(math.pi * fraction)) / 2
         else:

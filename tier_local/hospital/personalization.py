@@ -18,7 +18,7 @@ from contracts.adapter.manifest import Tensors
 from contracts.digests import digest_chunks, file_digest
 from contracts.task import TaskSpec
 from contracts.task.compatibility import Feature
-from contracts.task.label_shares import LABEL_SHARES, MIN_SHARE
+from contracts.task.label_shares import LABEL_SHARES
 from contracts.task.parent import Parent
 from contracts.task.training import BUILTIN_TRAINER
 from tier_local.common.devices import describe_device
@@ -31,6 +31,7 @@ from tier_local.learning.run import Run
 from tier_local.learning.run_file import Owner
 from tier_local.learning.training.initial_adapter import LORA_A
 from tier_local.learning.training.label_offsets import compute_offsets
+from tier_local.learning.training.label_prior import compute_shares, fit_offsets, remove_offsets
 from tier_local.learning.training.local import LocalTrainer, SiteExamples
 from tier_local.site.gpu_queue import GpuLease
 from tier_local.site.idle import evict_idle_models, return_freed_memory
@@ -126,10 +127,17 @@ def personalize(
         adapters = {ALONE: alone, SHARED: shared, PERSONALIZED: tuned}
         offsets = compute_offsets(kind, records.training.examples)
         if spec.training.averages_label_shares:
-            # All three get the consortium's frequencies, so that the same offsets give each the hospital's.
-            pooled_S = shared[LABEL_SHARES]
-            offsets = np.log(tuned[LABEL_SHARES].clip(MIN_SHARE) / pooled_S.clip(MIN_SHARE), dtype=np.float64)
-            adapters = {name: {**each, LABEL_SHARES: pooled_S} for name, each in adapters.items()}
+            # Not the ratio of the frequencies, of which the inputs may already explain a part.
+            own_outputs = kind.infer(
+                trainer.model, shared, records.training, 0, partial(report, f"{SHARED}: {stage}")
+            )
+            strata = [each.stratum for each in records.training.examples]
+            shares = compute_shares(
+                np.bincount(strata, minlength=len(shared[LABEL_SHARES])).astype(np.float64)
+            )
+            offsets = fit_offsets(np.asarray(own_outputs.outputs, np.float64), shares)
+            # The hospital's own models need none, but all three get the same.
+            adapters |= {name: remove_offsets(adapters[name], offsets) for name in (ALONE, PERSONALIZED)}
         owner = Owner(name=site.site, label_offsets=None if offsets is None else offsets.tolist())
         start, fitted = owner.calibration, {}
         if start and len(spec.data.labels or ()) == 2:

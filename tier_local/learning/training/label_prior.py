@@ -3,7 +3,7 @@
 A table's adapter holds them as a tensor. Each site trains with its own, and averaging the adapters pools
 them. In any other model, a site moves the untrained bias to its own, and training does the rest.
 
-Shapes: S labels.
+Shapes: N examples, S labels.
 """
 
 from collections.abc import Mapping, Sequence
@@ -16,6 +16,7 @@ from contracts.task.label_shares import LABEL_SHARES, MIN_SHARE
 
 Shift = Mapping[str, Sequence[float]]
 """What is added to a bias, or to the first column of a matrix, by the tensor's name."""
+_SCALING_STEPS = 200
 
 
 def compute_shares(counts_S: NDArray[np.float64], noise_std: float = 0) -> list[float]:
@@ -46,6 +47,23 @@ def move_shares(adapter: Tensors, shares: Sequence[float]) -> Tensors:
         own_S = np.sqrt(own_S * adapter[LABEL_SHARES].clip(MIN_SHARE, 1))
         own_S /= own_S.sum()
     return {**adapter, LABEL_SHARES: own_S.astype(np.float32)}
+
+
+def fit_offsets(logits_NS: NDArray[np.float64], shares: Sequence[float]) -> NDArray[np.float64]:
+    """Return the offsets with which some logits' mean probabilities are these shares (iterative scaling)."""
+    odds_NS, factors_S = (
+        np.exp(logits_NS - logits_NS.max(axis=1, keepdims=True)) + MIN_SHARE,
+        np.ones(len(shares)),
+    )
+    for _ in range(_SCALING_STEPS):
+        factors_S = np.array(shares) / (odds_NS / (odds_NS @ factors_S)[:, None]).mean(axis=0)
+    return np.log(factors_S)
+
+
+def remove_offsets(adapter: Tensors, offsets_S: NDArray[np.float64]) -> Tensors:
+    """Return a table's adapter that predicts with these offsets as it did without."""
+    shares_S = adapter[LABEL_SHARES].clip(MIN_SHARE, 1) / np.exp(offsets_S)
+    return {**adapter, LABEL_SHARES: (shares_S / shares_S.sum()).astype(np.float32)}
 
 
 def average_shifts(shifts: Sequence[Shift], weights: Sequence[int]) -> Shift:

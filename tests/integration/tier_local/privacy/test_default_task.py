@@ -13,7 +13,7 @@ from tests.support.simulated_network import SimulatedNetwork
 from tier_local.common.errors import InnerRoundError
 from tier_local.common.rules import Rule
 from tier_local.learning.training import label_offsets
-from tier_local.learning.training.label_prior import move_shares
+from tier_local.learning.training.label_prior import fit_offsets, move_shares
 from tier_local.site.policy.egress import PrivacyEvent, read_rows, select_events
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
@@ -75,6 +75,13 @@ def test_a_table_pools_its_sites_frequencies(tmp_path, monkeypatch, shares_noise
 def test_a_voter_moves_the_odds_halfway_to_its_own(stated, seen):
     moved = move_shares({LABEL_SHARES: np.float32([1 - stated, stated])}, [0.95, 0.05])
     assert moved[LABEL_SHARES] == pytest.approx([1 - seen, seen], abs=1e-4)
+
+
+@pytest.mark.parametrize("offset", [0, 1.5])
+def test_a_hospitals_offsets_add_only_what_the_inputs_do_not_explain(offset):
+    logits = np.random.default_rng(0).normal(-2, 2, (500, 2)) * [0, 1]
+    risk = np.mean(1 / (1 + np.exp(-logits[:, 1] - offset)))
+    assert np.diff(fit_offsets(logits, [1 - risk, risk])) == pytest.approx(offset, abs=1e-3)
 
 
 def test_no_vote_exceeds_the_budget(tmp_path):

@@ -69,9 +69,12 @@ def test_a_false_size_changes_no_odds_by_more_than_ten_times(claimed):
 @pytest.mark.parametrize("sizes", [[2000, 2000], [2000, 80_000]])
 def test_networks_that_differ_only_in_case_mix_keep_their_common_model(sizes):
     shares = np.float32([[0.8, 0.2], [0.98, 0.02]])
-    adapters = [{LABEL_SHARES: each, "mlp.0.bias": np.float32([0, -3]) - np.log(each)} for each in shares]
+    hidden = {"mlp.8.bias": np.zeros(5, np.float32)}
+    adapters = [
+        hidden | {LABEL_SHARES: each, "mlp.10.bias": np.float32([0, -3]) - np.log(each)} for each in shares
+    ]
     found = aggregate(DRAFT, sizes, adapters)
-    assert np.diff(found["mlp.0.bias"] + np.log(found[LABEL_SHARES])) == pytest.approx(-3, abs=1e-4)
+    assert np.diff(found["mlp.10.bias"] + np.log(found[LABEL_SHARES])) == pytest.approx(-3, abs=1e-4)
 
 
 @pytest.mark.parametrize(("first", "pooled"), [(1, 1 / 41), (100, 49)])

@@ -15,6 +15,7 @@ import numpy as np
 from transformers import GenerationConfig
 
 from collegium.common.system.files import atomic_write
+from contracts.names import slugify
 from contracts.task import TaskSpec
 from contracts.task.adapter import Adapter, Lora, VirtualTokens
 from contracts.task.data import get_json_schema, uses_reasoning
@@ -45,7 +46,7 @@ def write_serving_files(
     if options.base is None and not encoder.images:
         has_modelfile = write_modelfile(encoder.tokenizer, generation, encoder.data.max_tokens, folder)
         if has_modelfile and not encoder.label_token_ids:
-            commands.append(f"ollama create {spec.name} --file {MODELFILE}")
+            commands.append(f"ollama create {slugify(spec.name) or 'model'} --file {MODELFILE}")
     if encoder.label_token_ids:
         notes = " Ollama ignores `logit_bias`, so it can respond with text that is no label."
     if encoder.label_token_ids and "logit_bias" not in request:

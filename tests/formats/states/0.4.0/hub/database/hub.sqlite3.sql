@@ -32,9 +32,9 @@ CREATE TABLE api_tokens (
 	issuers JSON NOT NULL, 
 	UNIQUE (secret_hash)
 );
-INSERT INTO "api_tokens" VALUES(1799523622,'the hub',NULL,1,'46769b3524b17a2481b64fd2c8d140a3aea43110ff45edd176c9063f29ee54c5','first admin','admin',NULL,NULL,1807299622,'[]');
-INSERT INTO "api_tokens" VALUES(1799523622,'the hub',NULL,2,'5be32235a83b68e9e85e72dbd6b9d33173932a44a6cc96c325daa52bc0c6eb40','first auditor','auditor',NULL,NULL,1807299622,'[]');
-INSERT INTO "api_tokens" VALUES(1799523622,'the hub',NULL,3,'162151cafdfc1a9dd2d28270a4c34866d17f792aa0bede6cb129d11406eafcb2','coordinator','coordinator',NULL,NULL,1807299622,'[]');
+INSERT INTO "api_tokens" VALUES(1799524899,'the hub',NULL,1,'5d2fb82a8ffe25cad7b333ac48cc775900d92230fab59415a47d66d3fa1ace43','first admin','admin',NULL,NULL,1807300899,'[]');
+INSERT INTO "api_tokens" VALUES(1799524899,'the hub',NULL,2,'2948270bc6bed8f59d74ebc72539271529cd6a25dbcc2bb64307207f070cc352','first auditor','auditor',NULL,NULL,1807300899,'[]');
+INSERT INTO "api_tokens" VALUES(1799524899,'the hub',NULL,3,'f154fec75bf7036add2389b1cfd1eae3dcaa8c5c4fed97c9dfefa28a99b7a767','coordinator','coordinator',NULL,NULL,1807300899,'[]');
 CREATE TABLE audit_check (
 	begun_unix_s BIGINT NOT NULL, 
 	checked_rows BIGINT NOT NULL, 
@@ -72,11 +72,11 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1799523622,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'bcdc4ecf13aa4656bd3654ee905ba14e',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0x1d2fbc59ce4f914d63a15f0509d31ea13d8698d1f27d1e1a9731dfa91d67d034');
-INSERT INTO "audit_log" VALUES(2,1799523622,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'e990dca54f4148d89f34a0afe7c78090',NULL,'0x1d2fbc59ce4f914d63a15f0509d31ea13d8698d1f27d1e1a9731dfa91d67d034','0xe335745e39625a4ae2ac63da65601e7ff634394bdf8904546d87ff1d87daf84a');
-INSERT INTO "audit_log" VALUES(3,1799523622,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'58a60c8d8af540a8813f5df7ee475afd',NULL,'0xe335745e39625a4ae2ac63da65601e7ff634394bdf8904546d87ff1d87daf84a','0xbe357f07bf2d767f61cb71e0c335c35c26a549229a8347a4eeafad4aa87d3c5f');
-INSERT INTO "audit_log" VALUES(4,1799523622,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'074bc8d66fca4300b164a4fada1092c5',NULL,'0xbe357f07bf2d767f61cb71e0c335c35c26a549229a8347a4eeafad4aa87d3c5f','0xab52b938d8568a485fa6fe725d195d998e30288539418c967b266f6557a83292');
-INSERT INTO "audit_log" VALUES(5,1799523624,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'9ffe0d059a74475ea96b742729c04c55',NULL,'0xab52b938d8568a485fa6fe725d195d998e30288539418c967b266f6557a83292','0x5a939e12e48daa9f9bbce7e09ad486a65e076177390fc1ee9f634b6016da6686');
+INSERT INTO "audit_log" VALUES(1,1799524899,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'d875357915f348c09dec33de954818f7',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0x091ac4f835102043de90bdc266c3564452df91915a8f1e07c13eb9e566a34f83');
+INSERT INTO "audit_log" VALUES(2,1799524899,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'f27e0b9e3e4245ed9a0ff460f1c6e014',NULL,'0x091ac4f835102043de90bdc266c3564452df91915a8f1e07c13eb9e566a34f83','0x06554621c5c83e5361940b94f64394d360dbc35b25d2cef1b6420dbbcaa76158');
+INSERT INTO "audit_log" VALUES(3,1799524899,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'8bb6396a854945b2bdd2551fc6c67a58',NULL,'0x06554621c5c83e5361940b94f64394d360dbc35b25d2cef1b6420dbbcaa76158','0xfe30431e80ee257d6ca553ca35295621dff4a12990cae53a13102da9714f6283');
+INSERT INTO "audit_log" VALUES(4,1799524899,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'e82004af6174445abeee2b8457428cbf',NULL,'0xfe30431e80ee257d6ca553ca35295621dff4a12990cae53a13102da9714f6283','0x98a8066b4dc19428f5d211b4e1ba76bc88399401be137c6a2f0b96982fe003fc');
+INSERT INTO "audit_log" VALUES(5,1799524901,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'4529442faa61416fbf6d488a91df72b2',NULL,'0x98a8066b4dc19428f5d211b4e1ba76bc88399401be137c6a2f0b96982fe003fc','0xf4e5b2c618f91a8ccf2fda70eaeb94ef8973403c71260f1366579a3c31fb2d63');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -90,14 +90,14 @@ CREATE TABLE chain_blocks (
 	hash VARCHAR(66) NOT NULL, 
 	PRIMARY KEY (number)
 );
-INSERT INTO "chain_blocks" VALUES(1,'0xa4f47cf2fc81aeb61ebe6f913d682e8830149025b237c570d63a3bee499c8936');
-INSERT INTO "chain_blocks" VALUES(2,'0x7ffa5deca08254c9c725114ea82443ff0b5e649aa7e2dea4df755087e048d7ee');
-INSERT INTO "chain_blocks" VALUES(3,'0x52de8918456b5b9f83c764a387134f1e4f1705594f2d417601626a1433dd104c');
-INSERT INTO "chain_blocks" VALUES(4,'0x5f02c4c90656cc427b5790199de401f6904a2dd04ee71f800822b96d9fc20b9d');
-INSERT INTO "chain_blocks" VALUES(5,'0xd5c92b996b4210dcefd792b2777f2cdca0c2dbceae40eb5bccd55053d1145a73');
-INSERT INTO "chain_blocks" VALUES(6,'0xe7167ac6fa7d34d8bab3394c1aea4a6c52cc82d8c9391d287f493f758147ce5b');
-INSERT INTO "chain_blocks" VALUES(7,'0x5b9dea251d3dbab8262449bd3ad276622bf0bb9eb6252d64e0446105f29ea9f8');
-INSERT INTO "chain_blocks" VALUES(8,'0x84e55e99ab57707671a4c147b0639be602d31bf846f0e4e06ee2723d3b0e75e2');
+INSERT INTO "chain_blocks" VALUES(1,'0x2c5ed63e38ce866ad49d081fca88822fdc1575971cc306336f210499a019b2b8');
+INSERT INTO "chain_blocks" VALUES(2,'0x9f9cefa1cac17477b822826a09e60b7cfad1ce215f7e7e3ae89ba550378d5480');
+INSERT INTO "chain_blocks" VALUES(3,'0x23f967050082e5ae9393b35bc44871ffcde177e3dae78d10c4a12405ab143dc0');
+INSERT INTO "chain_blocks" VALUES(4,'0x5568fedc509d3bb4f95b1c15bb9b756c4ca6022e25f4fa529722cc2f35c15a77');
+INSERT INTO "chain_blocks" VALUES(5,'0xeaba6fb5081918d5d880daa141ea58034d0082536edfa26281d0e50d7abeb36f');
+INSERT INTO "chain_blocks" VALUES(6,'0x2a56050f6f6dd066841e7d625fe906adf45eb94baa04d45986c38db8333799b7');
+INSERT INTO "chain_blocks" VALUES(7,'0xfecf8bc37b5099b6d7c753d1888c746e8d73481528fdb218e484b9d1002d0542');
+INSERT INTO "chain_blocks" VALUES(8,'0x13ff300b3fdee20c5b15bc9adddc75722b51c3c0b5d70f6f2e2765d47c09cfd5');
 CREATE TABLE chain_cursor (
 	id BIGINT NOT NULL, 
 	number BIGINT NOT NULL, 
@@ -107,7 +107,7 @@ CREATE TABLE chain_cursor (
 	final_number BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-INSERT INTO "chain_cursor" VALUES(1,8,'0x84e55e99ab57707671a4c147b0639be602d31bf846f0e4e06ee2723d3b0e75e2','0x5b9dea251d3dbab8262449bd3ad276622bf0bb9eb6252d64e0446105f29ea9f8',1799523624,8);
+INSERT INTO "chain_cursor" VALUES(1,8,'0x13ff300b3fdee20c5b15bc9adddc75722b51c3c0b5d70f6f2e2765d47c09cfd5','0xfecf8bc37b5099b6d7c753d1888c746e8d73481528fdb218e484b9d1002d0542',1799524900,8);
 CREATE TABLE chain_documents (
 	kind VARCHAR(20) NOT NULL, 
 	"key" VARCHAR(100) NOT NULL, 
@@ -117,7 +117,7 @@ CREATE TABLE chain_documents (
 	PRIMARY KEY (kind, "key", block)
 );
 INSERT INTO "chain_documents" VALUES('council','',1,2,'{"changed_block":1,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":null,"pay_weights_percent":{}}');
-INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":"0x6c65537c17C3Ca4767dCb6f04e4CFA380EB435C1","pay_weights_percent":{}}');
+INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":"0x704E1E2721eF8C3e3633282EdE372C0C546573de","pay_weights_percent":{}}');
 CREATE TABLE chain_labels (
 	label VARCHAR(20) NOT NULL, 
 	value VARCHAR(100) NOT NULL, 
@@ -191,8 +191,8 @@ CREATE TABLE event_stream (
 	node VARCHAR(42), 
 	facts JSON NOT NULL
 );
-INSERT INTO "event_stream" VALUES(1,1799523625,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
-INSERT INTO "event_stream" VALUES(2,1799523625,'council.helper_named',NULL,NULL,NULL,'{"helper": "0x6c65537c17C3Ca4767dCb6f04e4CFA380EB435C1"}');
+INSERT INTO "event_stream" VALUES(1,1799524901,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
+INSERT INTO "event_stream" VALUES(2,1799524901,'council.helper_named',NULL,NULL,NULL,'{"helper": "0x704E1E2721eF8C3e3633282EdE372C0C546573de"}');
 CREATE TABLE flower_runs (
 	id INTEGER NOT NULL, 
 	task BIGINT NOT NULL, 
@@ -448,22 +448,22 @@ CREATE TABLE worker_lease (
 	PRIMARY KEY (id)
 );
 CREATE INDEX ix_audit_log_principal ON audit_log (principal);
-CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
 CREATE INDEX ix_audit_log_task ON audit_log (task);
 CREATE INDEX ix_audit_log_node ON audit_log (node);
-CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
+CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
 CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
+CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
 CREATE INDEX ix_grants_token ON grants (token);
 CREATE UNIQUE INDEX ix_chain_documents_current ON chain_documents (kind, "key") WHERE replaced_block IS NULL;
-CREATE INDEX ix_chain_documents_replaced ON chain_documents (replaced_block) WHERE replaced_block IS NOT NULL;
 CREATE INDEX ix_chain_documents_block ON chain_documents (block);
-CREATE INDEX ix_chain_labels_block ON chain_labels (block);
+CREATE INDEX ix_chain_documents_replaced ON chain_documents (replaced_block) WHERE replaced_block IS NOT NULL;
 CREATE INDEX ix_chain_labels_key ON chain_labels (label, "key");
+CREATE INDEX ix_chain_labels_block ON chain_labels (block);
+CREATE INDEX ix_outbox_status ON outbox (status);
 CREATE INDEX ix_outbox_round ON outbox (task, round);
 CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
 CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
 CREATE INDEX ix_outbox_block_number ON outbox (block_number);
-CREATE INDEX ix_outbox_status ON outbox (status);
 CREATE INDEX ix_transactions_slot ON transactions (sender, nonce);
 CREATE INDEX ix_event_stream_round ON event_stream (task, round);
 CREATE INDEX ix_enrolments_node ON enrolments (node);
@@ -471,8 +471,8 @@ CREATE INDEX ix_withdrawals_node ON withdrawals (node);
 CREATE INDEX ix_idempotency_keys_account ON idempotency_keys (account);
 CREATE INDEX ix_idempotency_keys_claimed_unix_s ON idempotency_keys (claimed_unix_s);
 CREATE INDEX ix_flower_runs_round ON flower_runs (task, round);
-CREATE INDEX ix_sessions_user ON sessions (user);
 CREATE INDEX ix_sessions_token ON sessions (token);
+CREATE INDEX ix_sessions_user ON sessions (user);
 CREATE INDEX ix_passkeys_user ON passkeys (user);
 DELETE FROM "sqlite_sequence";
 INSERT INTO "sqlite_sequence" VALUES('api_tokens',3);

@@ -16,7 +16,7 @@ CREATE TABLE failures (
     failed_at TEXT NOT NULL,
     PRIMARY KEY (task, round, stage)
 ) WITHOUT ROWID;
-INSERT INTO "failures" VALUES(1,1,'train','too_late','the phase had ended','2027-01-09T19:40:25.433Z');
+INSERT INTO "failures" VALUES(1,1,'train','too_late','the phase had ended','2027-01-09T20:01:42.111Z');
 CREATE TABLE refused_bundles (
     digest TEXT PRIMARY KEY,
     messages INTEGER NOT NULL,
