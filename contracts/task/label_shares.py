@@ -43,9 +43,9 @@ def aggregate_proposals(
     spec: TaskSpec, parent: Tensors, contributions: Sequence[Contribution]
 ) -> Iterator[NamedTensor]:
     """Return `aggregate_slices` with the task's rule, but with any frequencies or intercepts pooled."""
-    if spec.training.pools_intercepts:
+    if (bias := _find_bias(parent)) and spec.training.pools_intercepts:
         tensors = aggregate(spec.aggregation, contributions, parent=parent)
-        for name in {_find_bias(parent), "baseline.weight"} & parent.keys():
+        for name in {bias, "baseline.weight"} & parent.keys():
             tensors[name] = _pool_intercept(select_distinct(contributions), name, tensors[name])
         return iter(tensors.items())
     if not (LABEL_SHARES in parent and spec.training.averages_label_shares):
@@ -53,7 +53,7 @@ def aggregate_proposals(
     updates = [replace(each, tensors=without_shares(spec, parent, each.tensors)) for each in contributions]
     tensors, distinct = aggregate(spec.aggregation, updates, parent=parent), select_distinct(contributions)
     shares_NS = np.array([each.tensors[LABEL_SHARES] for each in distinct], np.float64).clip(MIN_SHARE, 1)
-    if is_builtin_kind(spec.data.kind) and (bias := _find_bias(parent)):
+    if bias and is_builtin_kind(spec.data.kind):
         biases_NS = np.array([each.tensors[bias] for each in distinct], np.float64)
         shares_NS *= _exponentiate((biases_NS - tensors[bias]).clip(-_MAX_BIAS_CHANGE, _MAX_BIAS_CHANGE))
     return iter((tensors | {LABEL_SHARES: _pool(distinct, shares_NS)}).items())

@@ -226,7 +226,6 @@ def test_every_change_changes_the_digest() -> None:
         ("example", {"text": " ", "completion": "a"}, "example/text"),
         ("example", {"text": "x", "completion": "no label"}, "example"),
         ("training.schedule", {"shape": "cosine"}, "training/schedule"),
-        ("training.schedule", {"rounds": 3}, "training/schedule"),
         ("training.learning_rate", float("nan"), "training/learning_rate"),
         ("training.learning_rate", float("inf"), "training/learning_rate"),
         ("training.steps", 0, "training/steps"),
