@@ -17,7 +17,7 @@ from tier_local.learning.evaluation.leakage_audit import AuditResult, LeakageAud
 TARGETS = 60 if TINY else 840
 """A coin puts about half of them into training."""
 CANARY_COPIES = (1, 4) if TINY else (1,) * 62 + (4,) * 12
-BEST_TRAINING = {"learning_rate": 2e-3}
+BEST_TRAINING = {"learning_rate": 2e-3, "single_pass": False, "epochs": 1}
 _MODEL = (
     str(collegium.Task.load(PROFILE.draft).spec.base_model.source) if TINY else "hub:distilbert/distilgpt2"
 )
