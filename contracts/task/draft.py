@@ -160,7 +160,16 @@ class Draft(BaseModel):
 
     def update(self, changes: DraftSettings) -> Self:
         """Return a copy with some keys changed, table by table. None removes a key, or turns it off."""
-        settings = merge_settings(self.settings, _abbreviate(changes))
+        settings = self.settings
+        # A rate that the author chooses is not lowered, unless they ask for that too.
+        keeps_pass = get_setting(
+            changes, "training.single_pass", not get_setting(changes, "training.learning_rate")
+        )
+        if not keeps_pass and _take(settings, "training.single_pass"):
+            drafted = get_setting(self._recommend(), "training.epochs")
+            if get_setting(settings, "training.epochs") == drafted:
+                _take(settings, "training.epochs")
+        settings = merge_settings(settings, _abbreviate(changes))
         for path in _OPTIONAL_KEYS:
             if "hospital_size" in settings and get_setting(changes, path, False) is None:
                 _put(settings, path, False)

@@ -346,7 +346,7 @@ def test_a_task_that_knows_no_patients_counts_for_everybody(
 def test_a_waiver_lifts_the_total_only_for_its_own_records(site: Site, task: DraftedTask) -> None:
     site.hospital.change_policy({"privacy": PRIVACY_LIMITS | {"max_total_epsilon": 1}}, None)
     protection = site.hospital.get_protection("default")
-    protection.waive(protection.describe_waiver().disclosure_digest)
+    site.approve(task.spec, "default", protection.describe_waiver().disclosure_digest)
     assert work_anew(site, task) is None
     file = protection.folder / "train.jsonl"
     file.write_text("".join(file.read_text().splitlines(keepends=True)[1:]))

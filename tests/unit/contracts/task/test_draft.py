@@ -180,3 +180,23 @@ def test_early_stopping_is_a_term_in_nats_and_off_with_noise_or_a_held_rate() ->
     terms = [each.to_terms(each.to_spec()) for each in (own, changed, PRIVATE, CHAT)]
     rules = [(each.early_stopping_rounds, each.min_improvement_micronats) for each in terms]
     assert rules == [(2, 1_400), (3, 20_000), (0, 5_000), (0, 5_000)]
+
+
+@pytest.mark.parametrize(
+    ("training", "single_pass", "epochs"),
+    [
+        ({"batch_size": 8}, True, 0.25),
+        ({"learning_rate": 0.01}, False, 1),
+        ({"learning_rate": 0.01, "single_pass": True}, True, 0.25),
+        ({"single_pass": False}, False, 1),
+        ({"schedule": {"shape": "constant"}}, True, 0.25),
+    ],
+)
+def test_an_authors_own_rate_ends_a_single_pass(training, single_pass, epochs):
+    settings = {"name": "notes", "model": "folder:base", "rounds": 4, "hospital_size": 4000}
+    settings |= {
+        "data": {"kind": "chat", "max_tokens": 64},
+        "training": {"learning_rate": 0.001, "single_pass": True},
+    }
+    found = Draft.parse(settings).shorten().update({"training": training}).to_spec().training
+    assert (found.single_pass, found.epochs, found.schedule.rounds) == (single_pass, epochs, 4)
