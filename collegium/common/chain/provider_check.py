@@ -80,7 +80,7 @@ def _checks(
             yield "estimates", partial(_estimates, rpc, deployment)
             yield "pending block", partial(_pending, rpc, deployment)
         if for_hub and not deployment.has_builtin_chain:
-            yield "empty blocks", partial(_empty_blocks, rpc)
+            yield "empty blocks", partial(_empty_blocks, rpc, deployment)
 
 
 def _endpoint(rpc: Rpc) -> _Outcome:
@@ -191,9 +191,11 @@ def _pending(rpc: Rpc, deployment: Deployment) -> _Outcome:
     return "note", "no pending block, so phases end one block later"
 
 
-def _empty_blocks(rpc: Rpc) -> _Outcome:
+def _empty_blocks(rpc: Rpc, deployment: Deployment) -> _Outcome:
     """A busy chain shows no empty block, so a steady interval counts too."""
-    headers = rpc.headers(range(1, rpc.request_int("eth_blockNumber") + 1)[-_RECENT_BLOCKS:])
+    headers = rpc.headers(
+        range(max(1, deployment.block), rpc.request_int("eth_blockNumber") + 1)[-_RECENT_BLOCKS:]
+    )
     times_unix_s = [parse_quantity(each.get("timestamp"), "time of a block") for each in headers]
     intervals = Counter(later - earlier for earlier, later in pairwise(times_unix_s) if later > earlier)
     is_steady = 2 * max(intervals.values(), default=0) > len(headers)

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from collegium.common.web.correlation import new_correlation_id
+from contracts.audit.hash_chain import MAX_SAFE_INTEGER
 from contracts.audit.log import AuditEntry, AuditOutcome
 
 ANONYMOUS, NO_ROLE = "anonymous", "none"
@@ -110,11 +111,15 @@ def set_audit_subject(name: str | None, **details: object) -> None:
 
     Args:
         name: The name of the user, token, network or task, if it has one.
-        **details: Fields of `AuditAction` to replace. Those that are None stay.
+        **details: Fields of `AuditAction` to replace. None or too large a number changes nothing.
     """
     if (attempt := current_audit_context.get()) is not None:
         attempt.subject = name[:_MAX_TEXT] if name else attempt.subject
-        attempt.details |= {key: value for key, value in details.items() if value is not None}
+        attempt.details |= {key: value for key, value in details.items() if _can_record(value)}
+
+
+def _can_record(value: object) -> bool:
+    return abs(value) <= MAX_SAFE_INTEGER if isinstance(value, int) else value is not None
 
 
 def get_quota_account() -> tuple[str, bool]:
