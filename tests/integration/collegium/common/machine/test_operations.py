@@ -59,7 +59,14 @@ FIRST_CHANGES = (
 WITHOUT_ROUTE = {
     # They take a path on the machine, or a key.
     "hospital": {"recover_privacy_budget", "cache_model", "recalibrate_run"},
-    "node": {"validate_adapter", "submit_message", "consent_to_member", "set_payee", "transfer_group"},
+    "node": {
+        "accept_restored_chain",
+        "validate_adapter",
+        "submit_message",
+        "consent_to_member",
+        "set_payee",
+        "transfer_group",
+    },
 }
 UNAUDITED = {
     "run_doctor",
