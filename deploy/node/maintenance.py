@@ -9,12 +9,12 @@ from collegium.common.machine.backup_archive import BackupOutput, open_backup, r
 from collegium.common.machine.commands import DECISIONS_FOLDER, chown_subfolder, run_as_owner
 from collegium.common.machine.errors import MachineStateError
 from collegium.common.machine.maintenance import InstallationMaintenance, add_operator_files
-from collegium.common.system.api_settings import API_FOLDER
 from collegium.common.system.privileges import find_owner
 from collegium.common.system.settings_file import update_setting
 from contracts.protocol.deployment import find_earlier_version
 from deploy.node.setup import (
     ENROLMENT_FILE,
+    MODELS_FOLDER,
     ROTATED_KEYS_FOLDER,
     SERVER_KIT,
     get_members_folder,
@@ -32,9 +32,6 @@ from tier_local.nvflare.provisioning.invites import read_invites, revoke_invite
 from tier_local.nvflare.provisioning.kit import CONFIG_FOLDERS, Kit
 from tier_local.nvflare.provisioning.members import edit_members
 from tier_local.nvflare.runners.participant import upgrade_kit
-
-MODELS_FOLDER = Path(API_FOLDER, "models")
-"""Has a subfolder for each task whose model was fetched, named by the task's number."""
 
 _RESTORE_NOTICE = (
     "The server will accept the hospitals and keys of that time. Before you start the node, check "

@@ -7,7 +7,7 @@ from pathlib import Path
 from pydantic import BaseModel
 
 from collegium.common.machine.errors import MachineStateError
-from deploy.node.maintenance import MODELS_FOLDER
+from deploy.node.setup import MODELS_FOLDER
 from tier_global.errors import ChainRewrittenError
 from tier_global.node.config import NodeConfig
 from tier_global.node.decisions import Decisions

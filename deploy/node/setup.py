@@ -18,6 +18,7 @@ from collegium.common.machine.commands import run_as_owner, validate_input
 from collegium.common.machine.errors import translate_errors
 from collegium.common.machine.operations.commands import LocalCaller
 from collegium.common.machine.operations.declaration import Operation
+from collegium.common.system.api_settings import API_FOLDER
 from collegium.common.system.files import atomic_write
 from collegium.common.system.privileges import (
     find_owner,
@@ -45,6 +46,8 @@ from tier_local.nvflare.provisioning.kit import Kit, KitRole
 from tier_local.nvflare.provisioning.members import find_members_folder
 
 ENROLMENT_FILE = "enrolment.json"
+MODELS_FOLDER = Path(API_FOLDER, "models")
+"""Has a subfolder for each task whose model was fetched, named by the task's number."""
 KEY_FILE = "node.key"
 ROTATED_KEYS_FOLDER = "signing-keys"
 """One folder for all later keys, so that it can be hidden from a service before they exist."""

@@ -26,9 +26,9 @@ from contracts.api.base import StrictInteger
 from contracts.api.withdrawals import WithdrawalResponse
 from contracts.audit.hash_chain import MAX_SAFE_INTEGER
 from contracts.validation.results import VALIDATION_FILE, Validation
-from deploy.node.maintenance import MODELS_FOLDER
 from deploy.node.node import NodeInstallation
 from deploy.node.operations.inputs import SafeTaskNumber, TaskId
+from deploy.node.setup import MODELS_FOLDER
 from tier_global.node import withdrawal
 from tier_global.node.config import NodeConfig
 from tier_global.node.factory import connect_chain
