@@ -370,7 +370,7 @@ class OutboxRules:
     confirmations: int = 12
     """The number of later blocks after which a block counts as final."""
     stuck_after_s: int = 60
-    """How long a transaction may stay pending or refused before it is replaced with other fees."""
+    """The timeout after which a pending or refused transaction is replaced with other fees."""
     max_fee_wei: int = DEFAULT_MAX_FEE_WEI
     """The most that a transaction offers per unit of gas."""
     max_batch_gas: int = 8_000_000

@@ -71,7 +71,7 @@ class PageError:
     groups: tuple[int, ...] = ()
     """For a wrong check number, the positions of the digit groups that differ, from 1."""
     rule: str | None = None
-    """What the field violates. If it has a translated message, that replaces `detail`."""
+    """The rule that the field violates. If it has a translated message, that replaces `detail`."""
     limit: int | None = None
 
     @classmethod

@@ -1,4 +1,4 @@
-"""What new code and new storage cost on a chain. Hard forks change both, so the endpoint estimates them."""
+"""Gas costs of new code and new storage. Hard forks change both, so the endpoint estimates them."""
 
 from dataclasses import dataclass
 
