@@ -10,13 +10,18 @@ from contracts.protocol.messages import Enrolment
 EnrolmentStatus = Literal["pending", "approved", "refused", "ended"]
 
 
-class InviteResponse(ResponseModel):
-    """A new invite. `secret` is shown only once; send it to the network over a private channel."""
+class OpenInviteResponse(ResponseModel):
+    """An invite with which a network can still enrol."""
 
     id: int
     network: DisplayName
     group: int
     expires_unix_s: int
+
+
+class InviteResponse(OpenInviteResponse):
+    """A new invite. `secret` is shown only once; send it to the network over a private channel."""
+
     secret: str
 
 

@@ -18,7 +18,7 @@ from contracts.api.identity import SessionResponse, TicketResponse
 from orchestrator.common.clock import WallClock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.identity import revocation
-from orchestrator.identity.tables import SessionKind, SessionRecord, TokenRecord
+from orchestrator.identity.tables import SessionKind, SessionRecord, TokenRecord, UserRecord
 from orchestrator.web.access.principal import Principal
 
 SESSION_S = 12 * 3600
@@ -77,6 +77,8 @@ class SessionService:
         with self.database.write() as unit:
             record = self._load_ticket(unit, ticket)
             set_audit_caller(record.name, record.role)
+            if record.user is not None:
+                unit.get_one(UserRecord, record.user).seen_unix_s = self.clock.now_unix_s()
             unit.delete(record)
             store_session(unit, "session", secret, _holder(record), self.clock.now_unix_s(), record.issuers)
         return secret

@@ -8,7 +8,7 @@ from contracts.api.models import MetricResponse, ValidationSummaryResponse
 from contracts.api.nodes import NetworkStatusResponse, NodeResponse
 from contracts.api.rounds import RoundResponse
 from contracts.api.tasks import TaskResponse
-from contracts.protocol.governance_actions import GovernanceCall
+from contracts.protocol.governance_actions import Cancel, GovernanceCall, Pause, Unpause
 from contracts.protocol.settlement import DEFAULT_WEIGHT_PERCENT
 from orchestrator.chain.projection.lookups import require_task
 from orchestrator.chain.projection.names import NameRepository
@@ -187,6 +187,12 @@ class ConsortiumView:
     def lacks_approvals(self, task: TaskResponse) -> bool:
         """Return whether an active task cannot request its next round until more networks approve."""
         return task.status == "active" and task.open_round is None and self.missing_seats(task) > 0
+
+    def is_obsolete(self, call: GovernanceCall) -> bool:
+        """Return whether a governance call would pause, unpause or cancel a task that has ended."""
+        if not isinstance(call, Pause | Unpause | Cancel):
+            return False
+        return (task := self.tasks.get(call.task)) is None or task.ended_unix_s is not None
 
     def stage(self, task: TaskResponse) -> str:
         """Return a task's status for display, which is more specific than `task.status`.

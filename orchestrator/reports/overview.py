@@ -10,7 +10,6 @@ from contracts.api.lifecycle import DetailedWait, LocalCause, Party
 from contracts.api.nodes import NetworkStatusResponse
 from contracts.api.overview import OverviewResponse
 from contracts.api.tasks import TaskResponse
-from contracts.protocol.governance_actions import Cancel, Pause, Unpause
 from contracts.protocol.terms import DAY_S
 from orchestrator.audit.tables import AuditCheckProgress
 from orchestrator.chain.projection.lookups import require_task
@@ -124,13 +123,11 @@ def find_unsigned_actions(consortium: ConsortiumView) -> Iterator[DetailedWait]:
     for record in consortium.unit[GovernanceActionRepository].unexecuted(head.timestamp_unix_s, _MAX_ACTIONS):
         file = record.file
         action, lacking = file.action, council.threshold - len(filter_member_signatures(file, council))
-        is_moot = isinstance(call := action.call, Pause | Unpause | Cancel) and (
-            (task := consortium.tasks.get(call.task)) is None or task.ended_unix_s is not None
-        )
-        if lacking > 0 and not is_moot:
+        if lacking > 0 and not consortium.is_obsolete(action.call):
             yield DetailedWait(
                 party="council",
                 cause="signatures",
+                task=getattr(action.call, "task", None),
                 subject=record.digest,
                 detail=action.call.kind,
                 number=lacking,

@@ -19,6 +19,8 @@ _OVERFLOWING = """() => [...document.querySelectorAll("body *")]
     .filter(each => !each.closest(".table-responsive"))
     .filter(each => each.getBoundingClientRect().right > innerWidth + 0.5)
     .map(each => each.outerHTML.slice(0, 80))"""
+_ADD_LONG_WORDS = """() => document.querySelectorAll("main p")
+    .forEach(each => each.append(" " + "w".repeat(80)))"""
 
 
 @pytest.fixture(scope="module")
@@ -47,6 +49,7 @@ def test_no_page_is_wider_than_a_phone(hub: Showcase, tabs: Tabs) -> None:
     for shown in PAGES:
         hub.show(page, shown)
         page.evaluate("document.querySelectorAll('details').forEach(each => each.open = true)")
+        page.evaluate(_ADD_LONG_WORDS)
         found[shown.name] = page.evaluate(_OVERFLOWING)
     assert {name: each for name, each in found.items() if each} == {}
 

@@ -198,6 +198,8 @@ def populate_showcase(scenario: Scenario, app: FastAPI) -> str:
     with audit_as(audit_context(operator_principal(AARE), "report_withdrawal", TASK, AARE)):
         services[WithdrawalService].report(operator_principal(AARE), AARE, TASK, 3, 2)
     request_enrolment(services)
+    with audit_as(audit_context(ADMIN, "invite_network")):
+        services[EnrolmentService].invite(ADMIN, "Saane Hospitals", 10, DAY_S)
     with audit_as(audit_context(ADMIN, "pause_task", 2)):
         action = services[GovernanceActionService].change_task(Pause(task=2), None)
     services[GovernanceActionService].submit(action.file.signed(COUNCIL_KEYS[0]), is_admin=False)

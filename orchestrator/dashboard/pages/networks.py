@@ -13,8 +13,13 @@ from contracts.protocol.invite import Invite
 from orchestrator.chain.projection.lookups import require_node
 from orchestrator.dashboard.context import FormOutcome, PageContext, PageContextDep, PageRouter
 from orchestrator.governance.council.service import GovernanceActionService
-from orchestrator.governance.enrolment.routes import EnrolmentInPath, InviteRequest, RefusalRequest
-from orchestrator.governance.enrolment.service import EnrolmentService
+from orchestrator.governance.enrolment.routes import (
+    EnrolmentInPath,
+    InviteInPath,
+    InviteRequest,
+    RefusalRequest,
+)
+from orchestrator.governance.enrolment.service import EnrolmentService, select_open_invites
 from orchestrator.governance.enrolment.tables import EnrolmentRecord, InviteRecord
 from orchestrator.governance.members.status import NO_STATUS, load_egress, load_statuses
 from orchestrator.governance.members.withdrawals import list_node_withdrawals
@@ -29,11 +34,12 @@ _RESULTS = 10
 
 @router.get("/networks", name="list_nodes")
 def show_networks(ctx: PageContextDep, name: Annotated[str, Query(max_length=100)] = "") -> Response:
-    """List networks with their health, and pending enrolments."""
+    """List networks with their health, pending enrolments and open invites."""
     with ctx.read_consortium() as consortium:
         statuses = consortium.load_statuses(ctx.session)
         pending = select(EnrolmentRecord).filter_by(status="pending").order_by(EnrolmentRecord.id)
         enrolments = consortium.unit.scalars(pending).all() if ctx.may("list_enrolments") else ()
+        invites = select_open_invites(consortium.now_unix_s).order_by(InviteRecord.id)
         return ctx.render(
             "networks/list",
             consortium=consortium,
@@ -46,6 +52,7 @@ def show_networks(ctx: PageContextDep, name: Annotated[str, Query(max_length=100
                 for node, each in statuses.items()
             },
             pending=list(map(EnrolmentResponse.model_validate, enrolments)),
+            invites=consortium.unit.scalars(invites).all() if ctx.may("list_invites") else (),
         )
 
 
@@ -60,13 +67,21 @@ def invite(ctx: PageContextDep) -> Response:
             request.network, options.public_url, options.hub_ca, ctx.services[Deployment]
         )
         created = ctx.services[EnrolmentService].invite(
-            ctx.session, request.network, request.group, request.ttl_s
+            ctx.session, request.network, request.group, request.ttl_s, is_only=True
         )
         return ctx.render(
             "networks/invite_created", invite=created, text=invite_file.to_json_with_secret(created.secret)
         )
 
     return ctx.handle_form("networks/invite", make, members=ctx.list_members())
+
+
+@router.form("/invites/{invite}/withdrawal", "withdraw_invite")
+def withdraw_invite(invite: InviteInPath, ctx: PageContextDep) -> Response:
+    """Withdraw an unused invite."""
+    service = ctx.services[EnrolmentService]
+    name = service.get_invite(invite).network
+    return ctx.confirm("withdraw-invite", "/networks", lambda: service.withdraw_invite(invite), name=name)
 
 
 @router.get("/networks/{node}", name="get_node")

@@ -28,6 +28,7 @@ from orchestrator.reports import routes as reports
 from orchestrator.reports.consortium import ConsortiumView
 from orchestrator.reports.federation import map_task
 from orchestrator.reports.learning_curve import load_learning_curve
+from orchestrator.reports.overview import find_unsigned_actions
 from orchestrator.reports.processing_record import build_processing_record
 from orchestrator.reports.progress import load_progress
 from orchestrator.rounds.absences import build_absences, load_absence_notes
@@ -77,6 +78,7 @@ def show_task(task: TaskInPath, ctx: PageContextDep, before: Before = NEWEST) ->
             consortium=consortium,
             **load_task_context(ctx, consortium, found, states),
             rounds=states,
+            unsigned=[each for each in find_unsigned_actions(consortium) if each.task == task],
             absences={each.round: build_absences(each, notes) for each in states},
             older=after + 1 if after else None,
             improvements={each.round: each for each in build_improvement_responses(require_task(unit, task))},

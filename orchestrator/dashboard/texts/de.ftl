@@ -64,6 +64,7 @@ field-error-too_few_networks = Wählen Sie Verbünde von mindestens { $limit } O
 field-error-no_networks = Wählen Sie mindestens einen Verbund.
 field-error-name_taken = Eine Aufgabe oder eine offene Aktion trägt diesen Namen bereits.
 error-name_taken = Dieser Name ist bereits vergeben.
+error-invite_open = Dieser Verbund hat eine offene Einladung. Ist die Datei verloren, ziehen Sie die Einladung zuerst unter Verbünde zurück.
 error-wrong_check_number = Die Prüfnummer stimmt nicht überein. Lassen Sie sie erneut vorlesen. Weicht sie weiterhin ab, gehören die Schlüssel nicht zu diesem Verbund.
 error-bad_passkey = Der Passkey wurde nicht akzeptiert.
 error-bad_signature = Die Datei enthält eine Signatur, die von keinem Ratsmitglied stammt.
@@ -93,6 +94,9 @@ confirm-dismiss-submit = Ausschluss entwerfen
 confirm-refuse = { $name } ablehnen?
 summary-confirm-refuse = Der Verbund wird nicht aufgenommen. Mit einer neuen Einladung kann er den Beitritt erneut beantragen.
 confirm-refuse-submit = Antrag ablehnen
+confirm-withdraw-invite = Einladung für { $name } zurückziehen?
+summary-confirm-withdraw-invite = Danach kann damit niemand mehr den Beitritt beantragen. Sie können eine neue erstellen.
+confirm-withdraw-invite-submit = Einladung zurückziehen
 confirm-pause = { $name } pausieren?
 summary-confirm-pause = Eine offene Runde wird abgebrochen, ohne dass Verstöße erfasst werden. Das neueste Modell bleibt erhalten.
 confirm-pause-submit = Aktion entwerfen
@@ -183,6 +187,7 @@ user = Benutzer
 no-matches-on-page = Bisher keine Treffer. Ältere Einträge wurden noch nicht durchsucht.
 no-matches = Keine passenden Einträge.
 operation-invite_network = Verbund eingeladen
+operation-withdraw_invite = Einladung zurückgezogen
 operation-enrol = Beitritt beantragt
 operation-approve_enrolment = Beitrittsantrag genehmigt
 operation-refuse_enrolment = Beitrittsantrag abgelehnt
@@ -567,6 +572,7 @@ summary-action-sending = <strong>Genügend Mitglieder haben signiert.</strong> D
 summary-action-executed = <strong>Die Aktion wurde signiert und auf der Blockchain ausgeführt.</strong>
 summary-action-refused = <strong>Die Aktion wurde signiert, aber von der Blockchain abgelehnt</strong> ({ $error }). Es wurde nichts geändert.
 summary-action-expired = <strong>Die Aktion ist am { $until } abgelaufen.</strong> Es wurde nichts geändert.
+summary-action-obsolete = <strong>Die Aufgabe ist beendet; die Aktion benötigt keine Signaturen mehr.</strong>
 
 ## council/macros.html
 
@@ -604,6 +610,7 @@ action-status-sending = Wird gesendet
 action-status-executed = Ausgeführt
 action-status-refused = Abgelehnt
 action-status-expired = Abgelaufen
+action-status-obsolete = Hinfällig
 
 ## models/card.html
 
@@ -794,6 +801,8 @@ summary-networks-pending = { $n ->
        *[other] { $n } Beitrittsanträge sind
     } offen.
 pending-enrolments = Offene Beitrittsanträge
+open-invites = Offene Einladungen
+withdraw-invite = Zurückziehen …
 members = Mitglieder
 version = Version
 version-incompatible = Passt nicht zum Hub

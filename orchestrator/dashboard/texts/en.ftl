@@ -64,6 +64,7 @@ field-error-too_few_networks = Select networks of at least { $limit } organisati
 field-error-no_networks = Select at least one network.
 field-error-name_taken = A task or a pending action already has this name.
 error-name_taken = This name is already in use.
+error-invite_open = This network has an open invite. If its file is lost, withdraw it under Networks first.
 error-wrong_check_number = The check number does not match. Ask the operator to read it out again. If it still differs, the keys do not belong to that network.
 error-bad_passkey = The passkey was not accepted.
 error-bad_signature = The file contains a signature that is not from a council member.
@@ -93,6 +94,9 @@ confirm-dismiss-submit = Draft dismissal
 confirm-refuse = Refuse { $name }?
 summary-confirm-refuse = The network will not be admitted. It can enrol again with a new invite.
 confirm-refuse-submit = Refuse enrolment
+confirm-withdraw-invite = Withdraw the invite for { $name }?
+summary-confirm-withdraw-invite = Nobody can then enrol with it. You can create a new one.
+confirm-withdraw-invite-submit = Withdraw invite
 confirm-pause = Pause { $name }?
 summary-confirm-pause = Any open round is aborted, and no faults are recorded for it. The latest model is kept.
 confirm-pause-submit = Draft action
@@ -183,6 +187,7 @@ user = User
 no-matches-on-page = No matches so far. Older entries have not been searched yet.
 no-matches = No matching entries.
 operation-invite_network = Invited a network
+operation-withdraw_invite = Withdrew an invite
 operation-enrol = Requested enrolment
 operation-approve_enrolment = Approved an enrolment
 operation-refuse_enrolment = Refused an enrolment
@@ -567,6 +572,7 @@ summary-action-sending = <strong>Enough members have signed.</strong> The hub is
 summary-action-executed = <strong>The action was signed and executed on chain.</strong>
 summary-action-refused = <strong>The action was signed, but the chain refused it</strong> ({ $error }). No changes were made.
 summary-action-expired = <strong>The action expired on { $until }.</strong> No changes were made.
+summary-action-obsolete = <strong>Its task has ended, so the action needs no more signatures.</strong>
 
 ## council/macros.html
 
@@ -604,6 +610,7 @@ action-status-sending = Sending
 action-status-executed = Executed
 action-status-refused = Refused
 action-status-expired = Expired
+action-status-obsolete = Obsolete
 
 ## models/card.html
 
@@ -794,6 +801,8 @@ summary-networks-pending = { $n ->
        *[other] { $n } enrolments are
     } pending.
 pending-enrolments = Pending enrolments
+open-invites = Open invites
+withdraw-invite = Withdraw …
 members = Members
 version = Version
 version-incompatible = Incompatible with the hub

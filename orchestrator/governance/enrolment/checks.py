@@ -35,7 +35,7 @@ def check_invite(invite: InviteRecord | None, now_unix_s: int) -> InviteRecord:
         )
     if now_unix_s >= invite.expires_unix_s:
         raise NotAllowedError(
-            f"the invite expired at {invite.expires_unix_s}; ask for a new one", code="invite_expired"
+            "the invite has expired or was withdrawn; ask for a new one", code="invite_expired"
         )
     return invite
 

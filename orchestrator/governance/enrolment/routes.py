@@ -8,7 +8,12 @@ from pydantic import Field
 
 from collegium.common.web.pagination import PagingDep
 from contracts.api.base import ListPage, StrictInteger
-from contracts.api.enrolment import EnrolmentDecisionResponse, EnrolmentResponse, InviteResponse
+from contracts.api.enrolment import (
+    EnrolmentDecisionResponse,
+    EnrolmentResponse,
+    InviteResponse,
+    OpenInviteResponse,
+)
 from contracts.names import DisplayName
 from contracts.protocol.messages import Enrolment, Signature
 from orchestrator.governance.enrolment.service import EnrolmentService
@@ -23,6 +28,7 @@ open_router = APIRouter(prefix="/v1/enrolments", tags=["enrolment"], route_class
 
 
 EnrolmentInPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the enrolment's number at this hub")]
+InviteInPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the invite's number at this hub")]
 
 _HOUR_S = 3600
 _MAX_TTL_S = 30 * 24 * _HOUR_S
@@ -66,6 +72,18 @@ def enrol(request: EnrolmentRequest, services: ServicesDep) -> EnrolmentResponse
 def invite_network(request: InviteRequest, services: ServicesDep, caller: CurrentPrincipal) -> InviteResponse:
     """Create a single-use invite for a network."""
     return services[EnrolmentService].invite(caller, request.network, request.group, request.ttl_s)
+
+
+@router.get("/invites")
+def list_invites(services: ServicesDep, paging: PagingDep) -> ListPage[OpenInviteResponse]:
+    """List the invites that can still be used, oldest first, without their secrets."""
+    return paging.respond(services[EnrolmentService].list_invites(paging.after(int), paging.limit))
+
+
+@router.delete("/invites/{invite}", status_code=HTTPStatus.NO_CONTENT)
+def withdraw_invite(invite: InviteInPath, services: ServicesDep) -> None:
+    """Withdraw an unused invite, so that nobody can enrol with it."""
+    services[EnrolmentService].withdraw_invite(invite)
 
 
 @router.get("")

@@ -5,7 +5,7 @@ import secrets
 from dataclasses import dataclass
 from functools import partial
 
-from sqlalchemy import select
+from sqlalchemy import Select, select
 
 from collegium.common.web.audit_context import set_audit_caller, set_audit_subject
 from collegium.common.web.errors import ConflictError, NotFoundError, UnprocessableError
@@ -15,8 +15,10 @@ from contracts.api.enrolment import (
     EnrolmentResponse,
     EnrolmentStatus,
     InviteResponse,
+    OpenInviteResponse,
 )
 from contracts.digests import sha256_digest
+from contracts.names import look_alike
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import Admit
 from contracts.protocol.messages import Enrolment
@@ -59,7 +61,9 @@ class EnrolmentService:
     signatures: SignatureService
     actions: GovernanceActionService
 
-    def invite(self, caller: Principal, network: str, group: int, ttl_s: int) -> InviteResponse:
+    def invite(
+        self, caller: Principal, network: str, group: int, ttl_s: int, *, is_only: bool = False
+    ) -> InviteResponse:
         """Create an invite. Its secret is returned only by this call.
 
         Args:
@@ -67,19 +71,48 @@ class EnrolmentService:
             network: Name of the network.
             group: Group that the network's node will join.
             ttl_s: Seconds until the invite expires.
+            is_only: Refuse a second open invite for the network, as a reloaded form would create.
 
         Raises:
-            ConflictError: A node already has this name.
+            ConflictError: A node already has this name, or with `is_only` an open invite has.
         """
         set_audit_subject(network)
         secret = _PREFIX + secrets.token_urlsafe(_SECRET_BYTES)
         now_unix_s = self.clock.now_unix_s()
         with self.database.write() as unit:
             self.actions.free_name(unit, network)
+            others = unit.scalars(select_open_invites(now_unix_s)).all() if is_only else ()
+            if any(look_alike(each.network, network) for each in others):
+                raise ConflictError(f"{network} has an open invite; withdraw that first", code="invite_open")
             record = InviteRecord(invite_digest(secret), network, group, now_unix_s, now_unix_s + ttl_s)
             record.issuers = collect_issuers(unit, caller, now_unix_s)
             unit.add(record)
         return InviteResponse.from_source(record, secret=secret)
+
+    def list_invites(self, after: Key | None, limit: int) -> Page[OpenInviteResponse]:
+        """Return one page of open invites, oldest first."""
+        with self.database.read() as unit:
+            page = unit.page(select_open_invites(self.clock.now_unix_s()), InviteRecord.id, after, limit)
+            return page.map(OpenInviteResponse.model_validate)
+
+    def get_invite(self, invite: int) -> OpenInviteResponse:
+        """Return an open invite, or raise `NotFoundError`."""
+        with self.database.read() as unit:
+            return OpenInviteResponse.model_validate(self._load_open_invite(unit, invite))
+
+    def withdraw_invite(self, invite: int) -> None:
+        """End an open invite, or raise `NotFoundError`."""
+        with self.database.write() as unit:
+            record = self._load_open_invite(unit, invite)
+            set_audit_subject(record.network)
+            # SQLite would give a deleted row's id to the next invite, which a repeated request would end.
+            record.expires_unix_s = record.created_unix_s
+
+    def _load_open_invite(self, unit: UnitOfWork, invite: int) -> InviteRecord:
+        record = unit.scalar(select_open_invites(self.clock.now_unix_s()).filter_by(id=invite))
+        if record is None:
+            raise NotFoundError(f"there is no open invite {invite}; it may be used, withdrawn or expired")
+        return record
 
     def enrol(self, secret: str, statement: Enrolment, signature: str) -> EnrolmentResponse:
         """Verify a network's signed statement, use up its invite, and store a pending enrolment. Idempotent.
@@ -197,6 +230,11 @@ class EnrolmentService:
             _decide(record, "refused", now_unix_s)
             record.reason = reason
             return _response(record)
+
+
+def select_open_invites(now_unix_s: int) -> Select[InviteRecord]:
+    """Return the query for invites that are neither used, withdrawn nor expired."""
+    return select(InviteRecord).filter_by(enrolment=None).where(InviteRecord.expires_unix_s > now_unix_s)
 
 
 def invite_digest(secret: str) -> str:

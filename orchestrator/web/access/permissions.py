@@ -105,6 +105,8 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "list_comments": _USERS,
     # Enrolment.
     "invite_network": _ADMIN,
+    "withdraw_invite": _ADMIN,
+    "list_invites": ("admin", "auditor"),
     "approve_enrolment": _ADMIN,
     "end_enrolment": _ADMIN,
     "refuse_enrolment": _ADMIN,

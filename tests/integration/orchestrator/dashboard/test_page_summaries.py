@@ -147,6 +147,7 @@ def test_a_network_from_its_invitation_to_its_dismissal(scenario: Scenario, hub:
     scenario.set_up_task()
     hub.assert_get("/networks/invite", "invite")
     hub.assert_post("/networks/invite", "invite-created", network="Emme Clinics")
+    hub.assert_get("/invites/1/withdrawal", "confirm-withdraw-invite")
     number = request_enrolment(hub.services).check_number(DEPLOYMENT.registry_domain)
     hub.assert_get("/", "decisions", "idle", contains=message("overview-enrolment", subject="Emme Clinics"))
     hub.assert_get("/", "decisions-of-others", "idle", by="auditor")

@@ -190,14 +190,14 @@ def test_the_first_page_and_the_api_say_the_same(showcase: Showcase) -> None:
 @pytest.mark.parametrize(
     ("query", "count"),
     [
-        ("text=OFFICE+(passkey", 5),
+        ("text=OFFICE+(passkey", 6),
         ("text=reported+site+stat", 4),
         ("text=%25", 0),
         ("text=birs+hosp&outcome=done", 3),
         ("text=radiology&outcome=done", 2),
         (f"node={BIRS}&role=operator&outcome=done", 2),
         ("task=2&text=&outcome=done", 2),
-        ("since=2027-01-15&until=2027-01-15&outcome=done", 12),
+        ("since=2027-01-15&until=2027-01-15&outcome=done", 13),
         ("until=2027-01-14", 0),
         ("before=3&outcome=done", 2),
     ],

@@ -10,6 +10,8 @@ from contracts.protocol.governance_actions import Cancel, Pause
 from contracts.protocol.phase import Phase
 from orchestrator.dashboard.translator import get_translator
 from orchestrator.governance.council.service import GovernanceActionService
+from orchestrator.identity.sessions import SessionService
+from orchestrator.identity.users import UserService
 from tests.support.dashboard_scenario import (
     AARE,
     BIRS,
@@ -61,9 +63,31 @@ def test_a_normal_end_raises_no_alarm_and_an_early_result_says_so(
 
 def test_nobody_is_asked_to_pause_a_cancelled_task(scenario: Scenario, admin: TestClient) -> None:
     action = admin.app.state.services[GovernanceActionService].draft_action(Pause(task=TASK)).action
-    assert action in admin.get("/").text
+    assert all(action in admin.get(path).text for path in ("/", f"/tasks/{TASK}"))
+    assert "council sign" in admin.get(f"/council/{action}").text
     scenario.execute(Cancel(task=TASK))
-    assert action not in admin.get("/").text
+    assert not any(action in admin.get(path).text for path in ("/", f"/tasks/{TASK}"))
+    assert message("action-status-obsolete") in admin.get("/council").text
+    assert "council sign" not in admin.get(f"/council/{action}").text
+
+
+def test_a_reload_creates_no_second_invite_until_the_first_is_withdrawn(admin: TestClient) -> None:
+    form, withdrawal = {"network": "Emme"}, "/invites/1/withdrawal"
+    admin.post("/networks/invite", data=form).raise_for_status()
+    again = admin.post("/networks/invite", data=form)
+    assert (again.status_code, message("error-invite_open") in again.text) == (409, True)
+    assert re.findall(r"/invites/\d+/withdrawal", admin.get("/networks").text) == [withdrawal]
+    admin.post(withdrawal)
+    assert withdrawal not in admin.get("/networks").text
+    admin.post("/networks/invite", data=form).raise_for_status()
+
+
+def test_a_user_who_signs_in_by_link_has_been_seen(scenario: Scenario, admin: TestClient) -> None:
+    users, sessions = (admin.app.state.services[each] for each in (UserService, SessionService))
+    link = users.create_local_link("Ada", is_new_admin=True)
+    assert users.get(1).seen_unix_s is None
+    sessions.redeem_ticket(link.url.partition("ticket=")[2])
+    assert users.get(1).seen_unix_s == scenario.time_unix_s
 
 
 def test_each_change_is_found_by_its_subject_in_any_case(admin: TestClient) -> None:

@@ -122,6 +122,23 @@ def test_invite_secret_is_shown_once_and_never_stored(rig: Rig) -> None:
     assert secret not in repr(all_rows(rig.database_url))
 
 
+def test_open_invites_are_listed_and_can_be_withdrawn(rig: Rig) -> None:
+    invite(rig, "late", ttl_s=3600)
+    enrol(rig, statement(invite(rig)))
+    secret = invite(rig, "boreas")
+    rig.clock.unix_s += 3600
+    (listed,) = rig.auditor.get("/v1/enrolments/invites").json()["items"]
+    assert (listed["id"], listed["network"], "secret" in listed) == (3, "boreas", False)
+    assert rig.auditor.delete("/v1/enrolments/invites/3").status_code == 403
+    assert rig.admin.delete("/v1/enrolments/invites/3").status_code == 204
+    row = rig.get("/v1/audit")["items"][-1]
+    assert (row["operation"], row["reason"]) == ("withdraw_invite", "boreas")
+    assert enrol(rig, statement(secret, network="boreas")).json()["code"] == "invite_expired"
+    invite(rig, "boreas")
+    assert [rig.admin.delete(f"/v1/enrolments/invites/{each}").status_code for each in (1, 2, 3)] == [404] * 3
+    assert [each["id"] for each in rig.get("/v1/enrolments/invites")["items"]] == [4]
+
+
 def test_resubmitting_a_statement_changes_nothing(rig: Rig) -> None:
     body = statement(invite(rig))
     first = enrol(rig, body).json()
