@@ -36,8 +36,6 @@ _KINDS_GROUP = "collegium.kinds"
 _TRAINER_GROUPS: Mapping[str, Interface] = {
     "collegium.trainers": "function",
     "collegium.scripts": "script",
-    # The earlier name. A wheel's digest is part of its task, so its entry points cannot be renamed.
-    "collegium.nvflare_scripts": "script",
     "collegium.flock_models": "flock_model",
 }
 _MAX_FILES = 1000

@@ -216,7 +216,7 @@ def test_a_script_waits_suspended_and_does_not_outlast_a_change_of_the_records(
 def test_a_script_without_a_loop_starts_anew_and_may_add_a_prefix(tmp_path: Path) -> None:
     code = "params['mlp.0.bias'] += 1\n"
     code += "flare.send(flare.FLModel(params={'model.' + name: each for name, each in params.items()}))"
-    wheel = make_wheel(SCRIPT + code, "collegium.nvflare_scripts", "own_code")
+    wheel = make_wheel(SCRIPT + code, "collegium.scripts", "own_code")
     network = SimulatedNetwork(tmp_path, [ROWS], wheel=wheel, trainer="own", steps=20, inner_rounds=2)
     assert network.train()["mlp.0.bias"].tolist() == [2, 2]
 
