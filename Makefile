@@ -116,7 +116,7 @@ format: setup ## format Python and Solidity, and apply ruff's automatic fixes
 	cd $(EVM) && $(FORGE) fmt
 
 .PHONY: bench
-bench: setup ## run the benchmarks and compare them with their targets; ONLY=gas,incentives,aggregation,verify,api,artifacts,chain,sse,pages,scale,start,inner,learning,demo,rivals,wan,training,kinds,skew,attacks,privacy,clinical,gpu,speed,intake,defaults,writing; DATA=folder of data sets; SEEDS=n; writes var/bench/NAME.json
+bench: setup ## run the benchmarks and compare them with their targets; ONLY=gas,incentives,aggregation,verify,artifacts,chain,sse,pages,inner,learning,demo,rivals,wan,skew,attacks,privacy,clinical,gpu,speed,intake,defaults,writing; DATA=folder of data sets; SEEDS=n; writes var/bench/NAME.json
 	DATA=$(DATA) $(BIN)/python -m tests.bench $(if $(ONLY),--only $(ONLY))
 
 # Not with --quiet, which hides the warnings from --strict.

@@ -18,7 +18,7 @@ def find_medquad() -> Iterator[Path | None]:
     """Yield the folder of nine `.jsonl.gz` files with the fields `question` and `answer`; None if unknown."""
     if not TINY:
         data = os.environ.get("DATA")
-        # The `kinds` benchmark needs `DATA` to be the folder above.
+        # Other benchmarks need `DATA` to be the folder above.
         yield next(Path(data).glob("medquad"), Path(data)) if data else None
         return
     generator = random.Random(1)
