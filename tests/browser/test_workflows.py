@@ -93,7 +93,7 @@ def test_an_admin_invites_a_network_checks_its_keys_and_has_it_admitted(
 def test_an_admin_drafts_a_task(consortium: Consortium, admin: Page) -> None:
     follow(admin, "Tasks", "New task")
     expect(admin.locator("mark")).to_have_text("skin")
-    fill(admin, name="Wards", purpose="Suggests a ward for a referral.", rounds="5")
+    fill(admin, name="two wards", purpose="Suggests a ward for a referral.", rounds="5")
     admin.get_by_label("Payouts and collateral").check()
     press(admin, "Submit to council")
     expect(admin.locator("#name")).to_have_attribute("aria-invalid", "true")
