@@ -18,8 +18,9 @@ from collegium.verify import checks
 from collegium.verify.artifact_source import open_source
 from collegium.verify.command import no_verdict_on_error, read_token, time_limit
 from collegium.verify.discovery import find_deployment
+from collegium.verify.earlier_contracts import find_frozen_verifier, run_frozen_verifier
 from collegium.verify.errors import VerificationInputError
-from collegium.verify.evidence import require_present_contracts, verify_bundle, verify_bundle_offline
+from collegium.verify.evidence import verify_bundle, verify_bundle_offline
 from collegium.verify.rendering import print_log_line, print_verdict
 from collegium.verify.signers import parse_signers
 from collegium.verify.verdict import Verdict
@@ -119,9 +120,11 @@ def verify(
             raise VerificationInputError("pass --rpc-url, or --bundle with --offline")
         if anchored_by and (bundle is None or not all(map(is_address, anchored_by))):
             raise VerificationInputError("--anchored-by takes an address, and needs --bundle")
+        if deployment and not (watch or council) and (frozen := find_frozen_verifier(deployment)):
+            _refuse_watch_options(context)
+            typer.echo("the deployment has earlier contracts; using the verifier of their release", err=True)
+            raise typer.Exit(run_frozen_verifier(frozen, _list_given_options(context)))
         with time_limit(timeout_s):
-            if bundle is not None:
-                require_present_contracts(bundle)
             token = read_token(token_file) if token_file else None
             source = open_source(artifacts, token=token) if artifacts and bundle is None else None
             known = parse_signers(read_text(signers)) if signers else None
@@ -201,6 +204,17 @@ def _end_with(verdict: Verdict, as_json: bool) -> NoReturn:
 
 def _is_given(context: typer.Context, name: str) -> bool:
     return context.get_parameter_source(name) is ParameterSource.COMMANDLINE
+
+
+def _list_given_options(context: typer.Context) -> list[str]:
+    """Return the command line's options as arguments for another process."""
+    arguments = []
+    for option in context.command.params:
+        if option.name and _is_given(context, option.name):
+            value = context.params[option.name]
+            for each in value if option.multiple else [value]:
+                arguments.append(option.opts[0] if each is True else f"{option.opts[0]}={each}")
+    return arguments
 
 
 def _refuse_watch_options(context: typer.Context) -> None:

@@ -3,7 +3,6 @@
 Nothing is extracted to a path that the bundle chooses.
 """
 
-import hashlib
 import io
 import os
 import struct
@@ -35,7 +34,7 @@ from contracts.audit import evidence
 from contracts.audit.hash_chain import describe_rows
 from contracts.audit.integrity import AnchoredEpoch, check_log, recorded_gaps
 from contracts.audit.log import AuditRow, InvalidAuditRowError, read_rows
-from contracts.protocol.deployment import Deployment, OtherContractVersionError, find_earlier_version
+from contracts.protocol.deployment import Deployment
 from contracts.sanitize import describe_validation_error, sanitize_excerpt
 
 MAX_READ_BYTES = 64 << 20
@@ -52,43 +51,16 @@ _OFFLINE_NOTES = (
 )
 
 
-class _Archive:
-    """The files of an evidence bundle of any release. Raises ``VerificationInputError`` for a bad zip."""
+class Bundle:
+    """An evidence bundle as an ``ArtifactSource``. Raises ``VerificationInputError`` for a bad zip."""
 
     def __init__(self, file: IO[bytes]) -> None:
         with _translate_zip_errors():
             self._zip = zipfile.ZipFile(file)
         _check_entries(self._zip.infolist(), file.seek(0, os.SEEK_END))
-
-    def audit_rows(self) -> list[AuditRow]:
-        """Parse the bundle's audit log. Raises an error for a malformed row."""
-        with _translate_zip_errors(), self._zip.open(evidence.AUDIT_LOG) as file:
-            return list(read_rows(file))
-
-    def hash_artifacts(self) -> dict[str, str]:
-        """Return each artifact's actual digest, by its path in the zip."""
-        digests = {}
-        for name in filter(evidence.ARTIFACT.fullmatch, self._zip.namelist()):
-            with _translate_zip_errors(), self._zip.open(name) as file:
-                digests[name] = f"0x{hashlib.file_digest(file, 'sha256').hexdigest()}"  # type: ignore[arg-type]
-        return digests
-
-    def read_small(self, name: str) -> bytes:
-        """Return a file of at most ``MAX_READ_BYTES``."""
-        if self._zip.getinfo(name).file_size > MAX_READ_BYTES:
-            raise VerificationInputError(f"the bundle's {name} has more than {MAX_READ_BYTES} bytes")
-        with _translate_zip_errors():
-            return self._zip.read(name)
-
-
-class Bundle(_Archive):
-    """An evidence bundle as an ``ArtifactSource``. Raises ``VerificationInputError`` for a bad zip."""
-
-    def __init__(self, file: IO[bytes]) -> None:
-        super().__init__(file)
         try:
-            self.index = evidence.Index.model_validate_json(self.read_small(evidence.INDEX))
-            self.deployment = Deployment.model_validate_json(self.read_small(evidence.DEPLOYMENT))
+            self.index = evidence.Index.model_validate_json(self._small(evidence.INDEX))
+            self.deployment = Deployment.model_validate_json(self._small(evidence.DEPLOYMENT))
         except ValidationError as error:
             raise VerificationInputError(
                 f"the bundle's index or deployment is invalid: {describe_validation_error(error)}"
@@ -110,6 +82,11 @@ class Bundle(_Archive):
             file.flush()
             return read_or_map(file, max_bytes)
 
+    def audit_rows(self) -> list[AuditRow]:
+        """Parse the bundle's audit log. Raises an error for a malformed row."""
+        with _translate_zip_errors(), self._zip.open(evidence.AUDIT_LOG) as file:
+            return list(read_rows(file))
+
     def read_chain(self) -> TaskFacts | None:
         """Parse the bundle's unverified chain data, or return None if it has none."""
         if evidence.CHAIN not in self._zip.namelist():
@@ -122,38 +99,11 @@ class Bundle(_Archive):
             data = b"".join(iter(lambda: file.read(_CHUNK_BYTES), b""))
         return read_snapshot(data, self.deployment, self.index.task)
 
-
-def require_present_contracts(path: Path) -> None:
-    """Check the files of a bundle whose contracts are an earlier release's, and raise the result.
-
-    Its rounds followed other rules, so there is no verdict. Does nothing for any other file.
-
-    Raises:
-        OtherContractVersionError: Its artifacts match their digests, and its audit log is intact.
-        VerificationInputError: They do not, or the bundle is malformed.
-    """
-    if not path.is_file():
-        return
-    with _SizeLimitedReader(io.FileIO(path)) as file:
-        archive = _Archive(file)
-        if (version := find_earlier_version(archive.read_small(evidence.DEPLOYMENT))) is None:
-            return
-        digests, rows = archive.hash_artifacts(), archive.audit_rows()
-    problems = [
-        *(
-            f"{name} has other bytes"
-            for name, digest in digests.items()
-            if name != evidence.artifact_name(digest)
-        ),
-        *(each.sentence for each in check_log(rows, [])),
-    ]
-    if problems:
-        raise VerificationInputError(f"the bundle was changed: {problems[0]}")
-    raise OtherContractVersionError(
-        f"the bundle's {len(digests)} artifacts match their digests, and the hash chain of its {len(rows)} "
-        f"audit rows is intact. Its rounds followed the rules of contracts version {version}, so only the "
-        "release that wrote it can recompute them"
-    )
+    def _small(self, name: str) -> bytes:
+        if self._zip.getinfo(name).file_size > MAX_READ_BYTES:
+            raise VerificationInputError(f"the bundle's {name} has more than {MAX_READ_BYTES} bytes")
+        with _translate_zip_errors():
+            return self._zip.read(name)
 
 
 def verify_bundle(

@@ -3,14 +3,16 @@
 import json
 import os
 import shutil
+import subprocess
+import sys
 import zipfile
 from unittest.mock import patch
 
 import pytest
-from typer.testing import CliRunner
 
 from collegium.common.cli.output import bad_input
-from collegium.verify.cli import app
+from collegium.verify.earlier_contracts import run_frozen_verifier
+from collegium.verify.errors import VerificationError
 from contracts.digests import sha256_digest
 from contracts.protocol.abi import CONTRACT_VERSION
 from deploy.consortium.deployed.ports import reserve_port
@@ -18,7 +20,7 @@ from deploy.hub import steps
 from orchestrator.composition import open_artifacts
 from tests.chain.hub_folder import COUNCIL, HubFolder
 from tests.chain.test_verify_bundle import zipped
-from tests.formats import saved_states
+from tests.formats import freeze_verifier, saved_states
 from tests.formats.archives import ARCHIVES, ARTIFACT
 from tests.integration.collegium.common.machine.test_backup import AS_SELF, back_up, restore, run
 from tests.support.backup_keys import RECIPIENT, write_identity
@@ -118,27 +120,58 @@ def test_hospital(release, tmp_path):
     assert (found["grants"], found["withdrawn"]) == (expected["grants"], expected["withdrawn"])
 
 
-def verify(release, bundle=None):
+def verify(release, *options, bundle=None):
     saved = ARCHIVES / release
     files = {"bundle": bundle or saved / "bundle.zip", "deployment": saved / "deployment.json"}
-    options = [f"--{name}={file}" for name, file in (files | {"signers": saved / "signers.txt"}).items()]
-    done = CliRunner().invoke(app, [*options, "--task=1", "--offline", "--json"])
-    return done.exit_code, json.loads(done.stdout)
+    inputs = [f"--{name}={file}" for name, file in (files | {"signers": saved / "signers.txt"}).items()]
+    command = [sys.executable, "-m", "collegium.verify", *inputs, "--task=1", "--offline", "--json", *options]
+    done = subprocess.run(command, capture_output=True, timeout=120, check=False)
+    return done.returncode, json.loads(done.stdout)
 
 
-@pytest.mark.parametrize("release", WITH_THESE_CONTRACTS)
+@pytest.mark.parametrize("release", RELEASES)
 def test_bundle(release):
-    code, result = verify(release)
-    assert (code, result["data"]["wrong"], len(result["data"]["checkpoints"])) == (3, None, 1)
+    code, result = verify(release, "--facts")
+    verdict = result["data"]
+    assert (code, verdict["wrong"], len(verdict["checkpoints"])) == (3, None, 1)
+    assert (verdict["signatures"], len(verdict["facts"])) == (12, verdict["facts_compared"])
 
 
-@pytest.mark.parametrize("changed", [None, "artifacts/", "audit.jsonl"])
-def test_the_files_of_a_bundle_of_the_first_release_are_checked(changed, tmp_path):
+@pytest.mark.parametrize(
+    ("name", "old", "new", "suspect"),
+    [
+        ("artifacts/d4/", b"F32", b"F16", "bundle"),
+        ("audit.jsonl", b'"ada"', b'"eve"', "hub"),
+        ("chain.json", b"d41e44c9", b"d41e44c8", "bundle"),
+    ],
+)
+def test_a_changed_bundle_of_the_first_release_is_wrong(name, old, new, suspect, tmp_path):
     with zipfile.ZipFile(FIRST / "bundle.zip") as bundle:
-        files = {name: bundle.read(name) for name in bundle.namelist()}
-    if changed:
-        name = next(each for each in files if each.startswith(changed))
-        files[name] = files[name].replace(b'"ada"', b'"eve"') if changed == "audit.jsonl" else b"other"
-    (tmp_path / "bundle.zip").write_bytes(zipped(files))
-    code, result = verify("0.2.0", tmp_path / "bundle.zip")
-    assert (code, result["error"]["code"]) == (2, "no_verdict" if changed else "other_contract_version")
+        files = {each: bundle.read(each) for each in bundle.namelist()}
+    (path,) = (each for each in files if each.startswith(name))
+    (tmp_path / "bundle.zip").write_bytes(zipped(files | {path: files[path].replace(old, new)}))
+    code, result = verify("0.2.0", bundle=tmp_path / "bundle.zip")
+    assert (code, result["data"]["wrong"]["suspect"]) == (1, suspect)
+
+
+@pytest.mark.parametrize(("trusted", "other"), [("0.3.0", "0.2.0"), ("0.2.0", "0.3.0")])
+def test_a_bundle_does_not_choose_its_verifier(trusted, other):
+    code, result = verify(trusted, bundle=ARCHIVES / other / "bundle.zip")
+    assert (code, result["error"]["code"]) == (2, "no_verdict")
+
+
+def test_a_frozen_verifier_that_cannot_start_finds_no_wrong_fact(tmp_path, monkeypatch):
+    (tmp_path / "typer.py").write_text("raise ImportError")
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    with pytest.raises(VerificationError):
+        run_frozen_verifier(freeze_verifier.get_archive(4), [])
+
+
+@pytest.mark.parametrize(("version", "commit"), freeze_verifier.LAST_RELEASES.items())
+def test_a_frozen_verifier_is_the_released_source(version, commit):
+    try:
+        released = freeze_verifier.collect_files(commit)
+    except subprocess.CalledProcessError:
+        pytest.skip("this checkout lacks the release's commit")
+    with zipfile.ZipFile(freeze_verifier.get_archive(version)) as archive:
+        assert {name: archive.read(name) for name in archive.namelist()} == released
