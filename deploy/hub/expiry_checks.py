@@ -15,6 +15,7 @@ from contracts.protocol.terms import DAY_S
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.chain.projection.state import TaskState
 from orchestrator.database import UnitOfWork
+from orchestrator.database.tables import ROUNDS_PAUSED
 from orchestrator.identity.tables import TokenRecord
 from orchestrator.settings import Settings
 
@@ -23,6 +24,7 @@ ROUND_GAS = 13_000_000
 """Gas for a round of 16 networks with a treasury and the default terms, rounded up, under Cancun."""
 _CANCUN_SLOT_GAS, _ROUND_SLOTS = 22_100, 270
 """The gas of a new storage slot under Cancun, and about how many such a round fills."""
+NO_GAS = f"{ROUNDS_PAUSED}: the relayer has no gas for a round"
 _MIN_ROUNDS = 30
 _TIMEOUT_S = 10.0
 
@@ -111,6 +113,8 @@ def check_gas_balance(rounds: int, relayer: str, tasks: Iterable[TaskState]) -> 
         relayer: Its address, for the message.
         tasks: The tasks whose remaining rounds count as planned.
     """
+    if rounds == 0:
+        return f"{NO_GAS}; pay {relayer}"
     planned = sum(task.terms.rounds - task.rounds_played for task in tasks if not task.is_over)
     if rounds >= max(_MIN_ROUNDS, planned):
         return None

@@ -9,18 +9,21 @@ from pathlib import Path
 
 import httpx
 import typer
+from pydantic import ValidationError
 
 from collegium.common.cli.exit_codes import ExitCode
 from collegium.common.cli.output import CommandError, bad_input, print_status
 from collegium.common.http.client import open_client
 from collegium.common.system.settings_file import read_values, require_known
 from collegium.common.system.setup import enable_unit, lock_setup_folder
+from contracts.api.health import ReadyResponse
 from contracts.protocol.deployment import NO_BUILTIN_TREASURY, Deployment
 from contracts.protocol.governance_actions import MAX_MEMBERS
 from deploy.hub import certificates, steps
 from deploy.hub.builtin_chain.anvil import ensure_anvil
 from deploy.hub.chain import DeploymentPlan
 from deploy.hub.components import listen_addresses
+from deploy.hub.expiry_checks import NO_GAS
 from deploy.hub.folders import PRIVATE_MODE, install_file, make_folder, require_setting
 from deploy.hub.ports import is_port_in_use
 from deploy.hub.settings_file import CERTIFICATE_FILE, initial_settings, render_settings_file
@@ -117,7 +120,7 @@ def initialise(
 
 
 def start_units(settings: Settings) -> None:
-    """Enable and start the hub's systemd units, and wait until it can serve requests.
+    """Enable and start the hub's systemd units, and wait until it is ready, or lacks only gas.
 
     Raises:
         CommandError: It is not ready within five minutes.
@@ -125,14 +128,21 @@ def start_units(settings: Settings) -> None:
     enable_unit(TARGET)
     print_status("waiting for the hub to start …")
     deadline_s = time.monotonic() + _START_TIMEOUT_S
+    reasons: tuple[str, ...] = ()
     with open_client(timeout_s=10) as client:
         while time.monotonic() < deadline_s:
-            with suppress(httpx.HTTPError):
-                client.get(f"{settings.local_url}/readyz").raise_for_status()
-                if all(map(is_port_in_use, listen_addresses(settings).values())):
+            with suppress(httpx.HTTPError, ValidationError):
+                response = client.get(f"{settings.local_url}/readyz")
+                reasons = ReadyResponse.model_validate_json(response.content).not_ready
+                # Waiting brings no gas, and the hub works as soon as somebody pays.
+                has_started = all(each.startswith(NO_GAS) for each in reasons)
+                if has_started and all(map(is_port_in_use, listen_addresses(settings).values())):
+                    for each in reasons:
+                        print_status(each)
                     return
             time.sleep(1)
-    message = "the hub is not ready: see `collegium hub doctor` and `journalctl -u 'collegium-*'`"
+    causes = "".join(f"{each}; " for each in reasons)
+    message = f"the hub is not ready: {causes}see `collegium hub doctor` and `journalctl -u 'collegium-*'`"
     raise CommandError(message, code="timed_out", exit_code=ExitCode.TIMED_OUT)
 
 

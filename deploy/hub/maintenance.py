@@ -21,7 +21,7 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import TaskState
 from orchestrator.common.clock import WallClock
 from orchestrator.database import Database
-from orchestrator.database.tables import WarningRecord, load_warnings
+from orchestrator.database.tables import ROUNDS_PAUSED, WarningRecord, load_warnings
 from orchestrator.events.queries import StreamRepository
 from orchestrator.governance.enrolment.tables import EnrolmentRecord
 from orchestrator.identity.tokens import TokenService
@@ -41,7 +41,6 @@ _ROUND_CHECKS = ("coordinator", "nodes")
 _IDLE_INTERVAL_S = 20
 """Interval of the ``_ROUND_CHECKS`` while no task depends on who is online. Any event makes them due."""
 _REGISTRATION_RETRY_S = 60
-_ROUNDS_PAUSED = "rounds are paused"
 
 logger = logging.getLogger(__name__)
 
@@ -114,9 +113,10 @@ class Maintenance:
                 try:
                     message = self._check(subject, self.clock.now_unix_s())
                 except (OSError, ValueError, ChainError, ApiError) as error:
-                    self._set_warning(
-                        subject, f"{subject} cannot be checked: run `collegium hub doctor`", error
-                    )
+                    message = f"{subject} cannot be checked: run `collegium hub doctor`"
+                    if subject == "coordinator" or (subject == "gas" and not self._has_gas):
+                        message = f"{ROUNDS_PAUSED}: {message}"
+                    self._set_warning(subject, message, error)
                     self._next_due_s[subject] = time.monotonic() + min(interval_s, 10)
                 else:
                     self._set_warning(subject, message)
@@ -161,11 +161,11 @@ class Maintenance:
         except FlowerError as error:
             logger.debug("%s", error)
         except OSError:
-            return f"{_ROUNDS_PAUSED}: the coordinator's token cannot be renewed; run `collegium hub doctor`"
+            return f"{ROUNDS_PAUSED}: the coordinator's token cannot be renewed; run `collegium hub doctor`"
         finally:
             self._nodes = nodes
         return (
-            None if nodes else f"{_ROUNDS_PAUSED}: the SuperLink does not respond; run `collegium hub doctor`"
+            None if nodes else f"{ROUNDS_PAUSED}: the SuperLink does not respond; run `collegium hub doctor`"
         )
 
     def _sync_flower_keys(self, home: Path, known: SuperLinkNodes) -> None:

@@ -12,6 +12,8 @@ from collegium.common.database.base import Base, DataclassTable
 ONLY_ROW = 1
 """The primary key of the lease."""
 SUBJECTS = ("certificates", "coordinator", "disk", "gas", "nodes", "notifications", "tokens")
+ROUNDS_PAUSED = "rounds are paused"
+"""Starts a warning that makes the hub not ready."""
 
 
 class Lease(DataclassTable):

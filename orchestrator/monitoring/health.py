@@ -14,7 +14,7 @@ from contracts.versions import NODE_MESSAGES
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.rpc_health.assessment import split_by_severity
 from orchestrator.chain.rpc_health.tables import load_endpoint_health
-from orchestrator.database.tables import ONLY_ROW, Lease, load_warnings
+from orchestrator.database.tables import ONLY_ROW, ROUNDS_PAUSED, Lease, load_warnings
 from orchestrator.options import AppOptions
 from orchestrator.web.authorization import OpenRoute
 from orchestrator.web.services import ServicesDep
@@ -41,9 +41,13 @@ def readiness(services: ServicesDep, response: Response) -> ReadyResponse:
     try:
         with services.database.read() as unit:
             not_ready, warnings = split_by_severity(load_endpoint_health(unit))
-            warnings += tuple(load_warnings(unit).values())
             if unit[ProjectionRepository].last_block() is None:
                 not_ready = ("the worker has not read the chain yet; see `collegium hub status`",)
+            for message in load_warnings(unit).values():
+                if message.startswith(ROUNDS_PAUSED):
+                    not_ready += (message,)
+                else:
+                    warnings += (message,)
             # A worker that cannot write to the database cannot renew its lease either.
             lease = unit.get(Lease, ONLY_ROW)
             if lease and lease.expires_unix_s + CLOCK_SKEW_WARNING_S < services.clock.now_unix_s():

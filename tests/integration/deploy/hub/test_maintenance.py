@@ -5,16 +5,19 @@ The SuperLink is a fake here. ``tests/integration/tier_global/test_flower.py`` u
 """
 
 from collections.abc import Iterator
+from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
+from collegium.common.cli.output import CommandError
 from contracts.digests import sha256_digest
 from contracts.protocol.governance_actions import Dismiss
 from contracts.protocol.terms import DAY_S
-from deploy.hub import expiry_checks
+from deploy.hub import expiry_checks, init
 from deploy.hub import maintenance as service
 from deploy.hub.certificates import ensure_ca
 from deploy.hub.maintenance import Maintenance
@@ -56,7 +59,7 @@ class MaintenanceRig:
         return 7 * expiry_checks.ROUND_GAS * self.rounds_of_gas
 
     def run_due_checks(self) -> list[str]:
-        """Run all checks and return the warnings of /readyz."""
+        """Run all checks and return what /readyz reports."""
         rig = self.rig
         chain: Any = self
         self.upkeep = upkeep = Maintenance(
@@ -65,7 +68,8 @@ class MaintenanceRig:
         rig.worker.reconciler = replace(rig.worker.reconciler, can_run_round=upkeep.may_request)
         rig.worker.waits = WaitTracker(rig.database, rig.clock, 300, upkeep.get_readiness)
         upkeep.run_due_checks()
-        return list(rig.anonymous.get("/readyz").json()["warnings"])
+        reported = rig.anonymous.get("/readyz").json()
+        return [each for each in reported["not_ready"] if "worker" not in each] + reported["warnings"]
 
 
 @pytest.fixture
@@ -120,6 +124,8 @@ def test_round_waits_for_coordinator_gas_and_nodes_and_reports_which(
             rig.worker.reconciler.run_once()
             rig.step()
         assert rig.get("/v1/tasks/1/rounds")["items"] == []
+        probes = [rig.anonymous.get(path).status_code for path in ("/healthz", "/readyz")]
+        assert probes == [200, 503 if fragment else 200]
         waits = rig.get("/v1/tasks/1/lifecycle")["waits"]
         assert [f"{each['name'] or each['party']} {each['cause']}" for each in waits] == list(causes)
 
@@ -221,3 +227,31 @@ def test_dismissed_nodes_flower_key_is_removed_at_once_even_mid_round(
     rig.execute_action(Dismiss(node=dismissed))
     maintenance_rig.run_due_checks()
     assert [node for node, _ in maintenance_rig.keys] == [other, RELAYER]
+
+
+@pytest.mark.parametrize(("rounds_of_gas", "status"), [(0, 503), (1, 200), (None, 503)])
+def test_the_hub_is_ready_while_it_can_pay_for_a_round(maintenance_rig, monkeypatch, rounds_of_gas, status):
+    maintenance_rig.rig.step()
+    maintenance_rig.rounds_of_gas = rounds_of_gas
+    if rounds_of_gas is None:
+        monkeypatch.setattr(expiry_checks, "estimate_round_gas", Mock(side_effect=ValueError))
+        maintenance_rig.rounds_of_gas = 1000
+    (reported,) = maintenance_rig.run_due_checks()
+    assert "gas" in reported
+    assert maintenance_rig.rig.anonymous.get("/readyz").status_code == status
+
+
+def test_a_first_start_waits_for_the_superlink_but_not_for_gas(maintenance_rig, monkeypatch, capsys):
+    maintenance_rig.rig.step()
+    monkeypatch.setattr(init, "enable_unit", Mock())
+    monkeypatch.setattr(init, "listen_addresses", lambda _settings: {})
+    monkeypatch.setattr(init, "open_client", lambda **_: nullcontext(maintenance_rig.rig.anonymous))
+    monkeypatch.setattr(init, "_START_TIMEOUT_S", 0.5)
+    maintenance_rig.online, maintenance_rig.rounds_of_gas = None, 0
+    maintenance_rig.run_due_checks()
+    with pytest.raises(CommandError, match="SuperLink"):
+        init.start_units(maintenance_rig.settings)
+    maintenance_rig.online = set()
+    maintenance_rig.run_due_checks()
+    init.start_units(maintenance_rig.settings)
+    assert RELAYER in capsys.readouterr().err
