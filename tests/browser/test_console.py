@@ -15,6 +15,7 @@ from collegium.common.machine.api.store import ApiStore
 from collegium.common.machine.api.tokens import Scope
 from collegium.common.system.files import write_private
 from contracts.api.lifecycle import Offer, OfferList, Wait, WaitCause
+from contracts.digests import sha256_digest
 from deploy.consortium.deployed.ports import reserve_port
 from tests.browser.chromium import NARROW, Tabs, served
 from tests.browser.console import Console
@@ -213,6 +214,12 @@ def test_a_single_hospital_takes_a_lora_task_from_offer_to_download(
     run_jobs_in_threads(monkeypatch)
     decode_success(console.site.deliver(spec, build_final_model(spec)))
     console.visit("Results")
+    console.press("Download the consortium's model")
+    console.check("Enter the model's digest")
+    page.get_by_label("digest on the hub's dashboard").fill(spec.initial_adapter_digest[2:])
+    console.press("Compare with training alone")
+    console.check("ask your network")
+    page.get_by_label("digest on the hub's dashboard").fill(sha256_digest(build_final_model(spec))[2:])
     name, delivered = console.download("Download the consortium's model")
     console.press("Compare with training alone")
     console.await_job("Trained here alone")
@@ -225,6 +232,7 @@ def test_a_single_hospital_takes_a_lora_task_from_offer_to_download(
     own_name, own = console.download("Download your adjusted model")
     assert (name, own_name) == ("letters-consortium.zip", "letters-north-shared.zip")
     assert "adapter_model.safetensors" in own.namelist()
+    page.get_by_label("Trust my network instead").check()
     again = console.download("Download the consortium's model")[1]
     assert again.read("README.md") == delivered.read("README.md") != own.read("README.md")
     console.press("Delete the models")

@@ -182,7 +182,7 @@ def play_further_task(parties: Parties, folder: Path) -> int:
         assert "adapter" in parties.list_sent(site, spec.digest)
         parties.wait_for("the model", partial(has_final_model, hospital, spec))
         next(steps)
-        parties.run(site, "personalize", spec.digest)
+        parties.run(site, "personalize", spec.digest, "--trust-network")
         run_command("export", str(find_results(hospital, spec.digest)), str(folder / site), cache)
         assert list((folder / site).glob("*.onnx"))
     return next(steps) - 1

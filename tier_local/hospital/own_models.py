@@ -11,13 +11,14 @@ from pathlib import Path
 
 from pydantic import BaseModel, ValidationError
 
+from collegium.common.cli.output import bad_input
 from collegium.common.machine.errors import MachineStateError, UnknownItemError
 from collegium.common.system.files import atomic_writer, locked_folder
 from contracts.adapter.manifest import Buffer
 from contracts.digests import digest_chunks, file_digest, sha256_digest
 from contracts.task import TaskSpec
 from contracts.task.parent import read_parent
-from tier_local.common.errors import InvalidInputError, PluginError
+from tier_local.common.errors import PluginError
 from tier_local.common.files import mmap_chunks
 from tier_local.hospital.hospital import Hospital
 from tier_local.hospital.registration import hash_patients
@@ -69,6 +70,37 @@ def describe_final_model(hospital: Hospital, spec: TaskSpec) -> FinalModel:
     )
 
 
+def check_delivery(hospital: Hospital, spec: TaskSpec, digest: str | None, *, trusts_network: bool) -> str:
+    """Return the delivered model's digest, if it is the expected one. The site cannot read the chain.
+
+    Args:
+        hospital: The hospital.
+        spec: The task.
+        digest: The final model's digest on the chain, from another source than the network.
+        trusts_network: Without `digest`, accept whatever the network has delivered.
+
+    Raises:
+        CommandError: No model has arrived, it is another one, or there is nothing to compare it with.
+    """
+    if digest is None:
+        _require_delivered(hospital, spec)
+    found = digest_chunks(_iter_final_model(hospital, spec))
+    if digest is None and not trusts_network:
+        raise bad_input(
+            "the site cannot tell whether its network delivered the consortium's model: pass the model's "
+            "digest from the hub's dashboard or a validator as --model-digest, or pass --trust-network",
+            "model_unchecked",
+        )
+    _require_digest(found, digest)
+    return found
+
+
+def _require_digest(found: str, expected: str | None) -> None:
+    if expected not in (None, found):
+        message = f"the site's model is {found}, not {expected}: check that digest, and then ask your network"
+        raise bad_input(message, "wrong_model")
+
+
 def delete_models(hospital: Hospital, digest: str) -> None:
     """Delete a task's delivered model, the hospital's own models for it, and their exports."""
     state, folder = hospital.settings.state_folder, _get_results_folder(hospital, digest)
@@ -107,7 +139,7 @@ def personalize(
     hospital: Hospital,
     spec: TaskSpec,
     model: Buffer | None,
-    digest: str | None,
+    digest: str,
     rounds: int | None,
     progress: Callable[[str], None],
 ) -> Evaluation:
@@ -117,22 +149,14 @@ def personalize(
         hospital: The hospital.
         spec: The task.
         model: The contents of the shared model's file. None uses the one that the network delivered.
-        digest: The digest that the chain has for that file. For the delivered model, None trusts the
-            network, whose digest the site has checked on arrival.
+        digest: The digest that the chain has for that file.
         rounds: Default: those of the task's privacy budget, its schedule or the default terms.
         progress: Receives a message every few seconds.
     """
     hospital.require_approved(spec)
     if model is None:
-        if digest is None:
-            _require_delivered(hospital, spec)
         # A copy, because the site's jobs could change the file after it is checked.
         model = mmap_chunks(_iter_final_model(hospital, spec))
-    elif digest is None:
-        raise InvalidInputError("a model that your network did not deliver needs its digest on the chain")
-    if digest is None:
-        digest = sha256_digest(model)
-        progress(f"using the delivered model {digest}, without comparing that digest with the chain's")
     shared, site = read_parent(spec, digest, model), hospital.settings.site_file()
     folder, sandbox = _get_results_folder(hospital, spec.digest), build_site_profile(site)
     for path in (hospital.settings.kit, *sandbox.read, *sandbox.write):
@@ -209,10 +233,31 @@ def require_exportable(hospital: Hospital, digest: str, adapter: str | None) -> 
         find_results(hospital, digest)
 
 
+def check_export(
+    hospital: Hospital, digest: str, adapter: str | None, model_digest: str | None, *, trusts_network: bool
+) -> str | None:
+    """Apply `check_delivery` to an export. The hospital's own models were checked when they were built."""
+    require_exportable(hospital, digest, adapter)
+    if _means_consortium(hospital, digest, adapter):
+        spec = hospital.find_offer(digest)
+        return check_delivery(hospital, spec, model_digest, trusts_network=trusts_network)
+    _require_digest(read_comparison(hospital, digest).adapter_digests[SHARED], model_digest)
+    return model_digest
+
+
 def export_model(
-    hospital: Hospital, digest: str, adapter: str | None, progress: Callable[[str], None], *, merged: bool
+    hospital: Hospital,
+    digest: str,
+    adapter: str | None,
+    progress: Callable[[str], None],
+    *,
+    merged: bool,
+    model_digest: str | None = None,
 ) -> ExportedModel:
-    """Export the consortium's model or one of the hospital's own. None is its choice, if it has any."""
+    """Export the consortium's model, which must have `model_digest`, or one of the hospital's own.
+
+    An `adapter` of None is the hospital's choice, if it has any models of its own.
+    """
     from tier_local.learning.kinds.base import is_merged_by_default
     from tier_local.learning.models import model_cache
     from tier_local.learning.run import Run
@@ -223,7 +268,11 @@ def export_model(
         if _means_consortium(hospital, digest, adapter):
             run = Run.create(Path(scratch, "run"), hospital.find_offer(digest), model_cache=cache)
             name, adapter, protection = CONSORTIUM, None, _describe_protection(run.spec)
-            run.add_adapter(FEDERATED, mmap_chunks(_iter_final_model(hospital, run.spec)))
+            # The site's jobs could have changed the file since it was checked.
+            delivered = mmap_chunks(_iter_final_model(hospital, run.spec))
+            if sha256_digest(delivered) != model_digest:
+                raise bad_input("the delivered model is not the one that was checked", "wrong_model")
+            run.add_adapter(FEDERATED, delivered)
         else:
             run = Run.load(find_results(hospital, digest), cache)
             name, protection = adapter or run.default_adapter, _OWN_PROTECTION

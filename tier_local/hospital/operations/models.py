@@ -6,7 +6,7 @@ from functools import partial
 from pathlib import Path
 from typing import Annotated, Literal
 
-from pydantic import BaseModel, Field
+from pydantic import BaseModel, Field, StringConstraints
 
 from collegium.common.machine.api.tokens import Scope
 from collegium.common.machine.errors import UnknownItemError
@@ -19,7 +19,6 @@ from collegium.common.machine.operations.declaration import (
     Operation,
     Upload,
 )
-from contracts.digests import Digest
 from contracts.task import TaskSpec
 from tier_local.common.errors import InvalidInputError, PluginError
 from tier_local.common.files import DEFAULT_CACHE, USER_CACHE, mmap_file
@@ -37,6 +36,11 @@ IMPORT_FOLDER = "import"
 
 ModelName = Literal["personalized", "shared", "alone"]
 ExportName = Literal["consortium", ModelName]
+ModelDigest = Annotated[
+    Annotated[str, StringConstraints(pattern="^(0x)?[0-9a-f]{64}$")] | None,
+    InUrl("The final model's digest, from the hub's dashboard or a validator."),
+]
+TrustNetwork = Annotated[bool, InUrl("Use the delivered model without comparing it with that digest.")]
 OwnModel = Annotated[
     ModelName | None,
     InUrl("The hospital's model: personalized, shared or alone. Default: the one that `personalize` chose."),
@@ -133,11 +137,16 @@ def _format_comparison(result: Evaluation, hospital: Hospital, digest: str) -> s
     return f"{result}\n\nTo export the default model, run as the site's user: {command}"
 
 
+def _add_prefix(digest: str | None) -> str | None:
+    """Accept a digest as the dashboard and the verifier show it, without `0x`."""
+    return digest and f"0x{digest.removeprefix('0x')}"
+
+
 def _personalize(
     hospital: Hospital,
     spec: TaskSpec,
     file: Path | None,
-    digest: str | None,
+    digest: str,
     rounds: int | None,
     progress: Callable[[str], None],
 ) -> Evaluation:
@@ -158,18 +167,19 @@ def personalize_model(
     model: Annotated[
         IncomingFile | None, Upload("The final adapter.safetensors. Default: the delivered one.")
     ] = None,
-    model_digest: Annotated[
-        Digest | None, InUrl("The final model's digest on the chain. Default: trust the network's delivery.")
-    ] = None,
+    model_digest: ModelDigest = None,
+    trust_network: TrustNetwork = False,
     rounds: Annotated[
         int | None, Field(ge=1, le=100_000), InUrl("The task's rounds. Default: as in its spec.")
     ] = None,
 ) -> Deferred[Evaluation]:
     """Fine-tune a task's final model on your records, and compare it with training alone. Nothing is sent."""
-    spec = hospital.find_approved(digest)
-    return Deferred(
-        partial(_personalize, hospital, spec, model.save() if model else None, model_digest, rounds)
-    )
+    spec, expected = hospital.find_approved(digest), _add_prefix(model_digest)
+    if model is None:
+        expected = own_models.check_delivery(hospital, spec, expected, trusts_network=trust_network)
+    elif expected is None:
+        raise InvalidInputError("a model that your network did not deliver needs its digest on the chain")
+    return Deferred(partial(_personalize, hospital, spec, model.save() if model else None, expected, rounds))
 
 
 @Operation(
@@ -264,10 +274,16 @@ def export_model(
         ),
     ] = None,
     merged: Annotated[bool, InUrl("Merge the adapter into the base model.")] = False,
+    model_digest: ModelDigest = None,
+    trust_network: TrustNetwork = False,
 ) -> Deferred[ExportedModel]:
     """Export a task's model for PEFT, Transformers or ONNX, as a zip archive."""
-    own_models.require_exportable(hospital, digest, adapter)
-    return Deferred(partial(own_models.export_model, hospital, digest, adapter, merged=merged))
+    checked = own_models.check_export(
+        hospital, digest, adapter, _add_prefix(model_digest), trusts_network=trust_network
+    )
+    return Deferred(
+        partial(own_models.export_model, hospital, digest, adapter, merged=merged, model_digest=checked)
+    )
 
 
 @Operation(

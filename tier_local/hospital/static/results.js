@@ -1,7 +1,7 @@
 // The final models: how they do on this hospital's patients, and their download.
 import { call, download, find, listAll, runJob } from "./api.js";
 import { linkTask } from "./pages.js";
-import { action, body, capitalize, card, confirmation, el, errorNote, facts, fold, formatCount, note, table } from "./ui.js";
+import { action, body, capitalize, card, choice, confirmation, el, errorNote, facts, field, fold, formatCount, note, table } from "./ui.js";
 
 const MODELS = { base: "Before training", alone: "Trained here alone", shared: "Shared model", personalized: "Personalized here" };
 // Each metric's name, and 1 if higher is better, -1 if lower is.
@@ -69,25 +69,41 @@ function compare(result) {
   ];
 }
 
+// The site cannot read the chain, so the staff bring the model's digest from the dashboard.
+function askForDigest(task) {
+  const digest = field(`digest-${task.spec_digest}`, "The model's digest on the hub's dashboard",
+    "Copy it from the model's page there. The site compares it with the model that your network delivered.", { spellcheck: "false" });
+  const trust = choice("trust_network", "true", false, "Trust my network instead", "It could have delivered another model.");
+  const readQuery = () => {
+    const value = digest.querySelector("input").value.trim().toLowerCase();
+    if (!value && trust.querySelector("input").checked) return "trust_network=true";
+    if (!/^(0x)?[0-9a-f]{64}$/.test(value)) throw new Error("Enter the model's digest, which has 64 digits and letters, or choose to trust your network.");
+    return `model_digest=${value}`;
+  };
+  return { fields: [digest, trust], readQuery };
+}
+
 function describeModels(task, model, result, { token, refresh }) {
   const path = `tasks/${task.spec_digest}`;
   const status = el("div");
   const isAllowed = token.scope === "policy";
   const isOutdated = model && result && result.adapter_digests.shared !== model.digest;
+  const { fields, readQuery } = askForDigest(task);
   const save = (selector, text, adapter, name) => action(selector, text, status, async (report) => {
     const address = `${path}/export?adapter=${adapter}`;
-    await runJob(report, address, "POST");
+    await runJob(report, adapter === "consortium" ? `${address}&${readQuery()}` : address, "POST");
     report("downloading");
     await download(address, `${task.name}-${name}.zip`);
   });
   const saveOwn = (text, adapter) => save("button.btn", text, adapter, `${task.party_name}-${adapter}`);
-  const personalize = (report) => runJob(report, `${path}/personalization`, "POST").then(refresh);
+  const personalize = async (report) => runJob(report, `${path}/personalization?${readQuery()}`, "POST").then(refresh);
   const mayCompare = isAllowed && task.grant && model && (!result || isOutdated);
   return [
     model && [
       el("h3", "The consortium's model"),
       el("p", model.protection),
-      fold("The model's digest", facts([["To compare with the dashboard", el("code", model.digest)]])),
+      fold("The model's digest", facts([["As your network delivered it", el("code", model.digest)]])),
+      isAllowed && fields,
       isAllowed && el("div.field", save("button.btn.btn-primary", "Download the consortium's model", "consortium", "consortium")),
     ],
     (result || mayCompare) && el("h3", "Your hospital's own models"),

@@ -272,10 +272,30 @@ def test_a_delivered_model_needs_only_approval(site: Site, task: DraftedTask) ->
     assert is_failure(site.deliver(spec, model[:-4] + bytes(4), digest))
     assert is_failure(site.deliver(spec, bytes(len(model))))
     assert digest in str(site.run("model", spec.digest))
-    site.run("personalize", spec.digest, "--model-digest", spec.digest, exit_code=2)
-    site.run("personalize", spec.digest, "--rounds", 1)
+    site.run("personalize", spec.digest, "--rounds", 1, "--model-digest", digest)
     pause_site(site.hospital.file)
     assert decode_refusal_rule(site.deliver(spec, model)) is Rule.PAUSED
+
+
+def test_a_delivered_model_is_compared_with_its_digest_by_default(site, task):
+    digest, other = task.spec.digest, task.spec.initial_adapter_digest
+    decode_success(site.deliver(task.spec, model := build_final_model(task.spec)))
+    client = open_client(API, site.hospital.file)
+    for operation in ("personalization", "export"):
+        for query, code in (
+            ({}, "model_unchecked"),
+            ({"model_digest": other}, "wrong_model"),
+            ({"model_digest": other, "trust_network": True}, "wrong_model"),
+        ):
+            assert client.post(f"/v1/tasks/{digest}/{operation}", params=query).json()["code"] == code
+    with pytest.raises(CommandError) as changed_since:
+        own_models.export_model(site.hospital, digest, None, len, merged=False, model_digest=other)
+    assert changed_since.value.code == "wrong_model"
+    as_shown = sha256_digest(model).removeprefix("0x")
+    assert site.run("model", digest, "--export", "--model-digest", as_shown)["adapter"] == "consortium"
+    site.run("personalize", digest, "--rounds", 1, "--model-digest", as_shown)
+    site.run("model", digest, "--export", "--model-digest", other, exit_code=2)
+    assert site.run("model", digest, "--export")["adapter"] != "consortium"
 
 
 def test_a_delivered_model_stays_until_the_hospital_deletes_it(site, task):
@@ -287,7 +307,7 @@ def test_a_delivered_model_stays_until_the_hospital_deletes_it(site, task):
     site.approve(spec)
     decode_success(site.deliver(spec, build_final_model(spec)))
     assert site.run("model", digest)["digest"] == sha256_digest(model)
-    assert site.run("model", digest, "--export")["adapter"] == "consortium"
+    assert site.run("model", digest, "--export", "--trust-network")["adapter"] == "consortium"
     site.run("model", digest, "--delete")
     assert [each.stem for each in (state / FINAL_MODELS_FOLDER).iterdir()] == [spec.digest]
     assert not any((site.home / "results").iterdir())
@@ -296,14 +316,14 @@ def test_a_delivered_model_stays_until_the_hospital_deletes_it(site, task):
 
 def test_the_consortiums_model_is_the_same_after_personalizing(site, task):
     def export(name):
-        site.run("model", digest, "--export", "--adapter", name)
+        site.run("model", digest, "--export", "--adapter", name, "--trust-network")
         return zipfile.ZipFile(own_models.get_export_file(site.hospital, digest, name)).read("model.onnx")
 
     digest = task.spec.digest
     decode_success(site.deliver(task.spec, build_final_model(task.spec)))
     site.run("model", digest, "--export", "--adapter", "shared", exit_code=2)
     delivered = export("consortium")
-    site.run("personalize", digest, "--rounds", 1)
+    site.run("personalize", digest, "--rounds", 1, "--trust-network")
     assert export("consortium") == delivered != export("shared")
 
 

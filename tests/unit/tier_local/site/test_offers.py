@@ -18,7 +18,7 @@ from contracts.task import TaskSpec
 from tests.support.task_specs import changed, task_spec
 from tier_local.hospital.decisions import plan_grant, refuse_task
 from tier_local.hospital.hospital import Hospital
-from tier_local.hospital.own_models import describe_final_model, personalize
+from tier_local.hospital.own_models import check_delivery, describe_final_model
 from tier_local.hospital.pause import pause_site
 from tier_local.learning.models.model_cache import model_path
 from tier_local.nvflare.provisioning.hospital import init_hospital, render_settings
@@ -199,7 +199,7 @@ def test_a_voided_model_is_not_used_and_its_replacement_is_announced(network: Ne
     with pytest.raises(UnknownItemError):
         describe_final_model(hospital, SPEC)
     with pytest.raises(UnknownItemError):
-        personalize(hospital, SPEC, None, None, None, print)
+        check_delivery(hospital, SPEC, None, trusts_network=True)
 
     deliver(2)
     (second,) = list_notices()
