@@ -54,6 +54,7 @@ from deploy.hub.retirement import get_archive_folder, list_open_tasks, retire_co
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.tables import AuditEpoch
 from orchestrator.chain.outbox.tables import IntentRow, TransactionRow
+from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.reader import RpcChainReader
 from orchestrator.cli.server import restore_marker, trust_ca_file
 from orchestrator.cli.system_users import find_service_user
@@ -124,8 +125,11 @@ def restore(config: Path, backup: BackupReader, *, may_replace: bool) -> steps.S
         if not (may_replace or restore_marker(settings).exists() or _is_empty(settings)):
             message = "the database is not empty: back it up with `collegium hub backup`, then add --replace"
             raise CommandError(message, code="not_empty", exit_code=ExitCode.REFUSED)
-        if has_chain:
-            yield restore_chain(settings, backup.read_data(CHAIN_ENTRY))
+        may_lack_blocks = has_chain and restore_chain(settings, backup.read_data(CHAIN_ENTRY))
+        if may_lack_blocks:
+            yield "the chain as of the backup: nodes that saw later blocks stop (see docs/how-to/chains.md)"
+        elif has_chain:
+            yield "the hub's own chain, which has every block of the backup"
         if deployment is not None and has_chain:
             stack.enter_context(ensure_chain_runs(settings))
             chain.require_contracts(settings.chain_rpc_url(), deployment)
@@ -143,6 +147,7 @@ def restore(config: Path, backup: BackupReader, *, may_replace: bool) -> steps.S
             gap = _resume_audit_log(settings, deployment, dump_digest, relayer)
             if deployment is not None:
                 _catch_up(settings, deployment)
+                report += _describe_open_tasks(settings) if may_lack_blocks else []
             for role in ("admin", "auditor"):
                 (settings.token_folder / role).unlink(missing_ok=True)
         if deployment is not None:
@@ -281,6 +286,18 @@ def _catch_up(settings: Settings, deployment: Deployment) -> None:
     reader = RpcChainReader(EndpointPool(settings.chain_rpc_urls()), deployment)
     with closing(open_database(settings)) as database:
         Indexer(database, reader, SystemClock(), deployment.block, settings.confirmations).run_once()
+
+
+def _describe_open_tasks(settings: Settings) -> list[str]:
+    """Return how to go on with each open task. Only the nodes know whether the backup lacks blocks."""
+    with closing(open_database(settings)) as database, database.read() as unit:
+        return [
+            f"task {task.task} is back at {task.rounds_played} of {task.terms.rounds} rounds. If nodes saw "
+            "later blocks, it waits until they run `collegium node revoke --accept-chain` and approve it "
+            f"again, or the council cancels it (`collegium api cancel_task task={task.task}`)"
+            for task in unit[ProjectionRepository].tasks()
+            if not task.is_over
+        ]
 
 
 def _resume_audit_log(

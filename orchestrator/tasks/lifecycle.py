@@ -194,6 +194,14 @@ def list_undecided(
     ]
 
 
+def list_without_chain(unit: UnitOfWork, task: TaskState) -> set[str]:
+    """Return the nodes which report that they cannot read the chain, as after it has lost blocks."""
+    reports = load_reports(unit, task.terms.spec_digest, task.task)
+    return {
+        node for node, row in reports.items() if any(each["party"] == "chain" for each in row.report["waits"])
+    }
+
+
 def end_enrolment_period(unit: UnitOfWork, task: TaskState, now_unix_s: int) -> None:
     """Let a task start with the networks that are ready. Does nothing if all networks have decided.
 

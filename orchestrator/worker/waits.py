@@ -33,7 +33,13 @@ from orchestrator.rounds.absences import load_absence_notes
 from orchestrator.rounds.aggregates import AggregateRepository
 from orchestrator.rounds.flower.tables import list_round_runs
 from orchestrator.tasks.alerts import AlertRepository
-from orchestrator.tasks.lifecycle import build_wait, list_undecided, load_parts, load_reports
+from orchestrator.tasks.lifecycle import (
+    build_wait,
+    list_undecided,
+    list_without_chain,
+    load_parts,
+    load_reports,
+)
 from orchestrator.tasks.tables import WaitRecord
 
 INTERVAL_S = 2
@@ -247,6 +253,8 @@ def _find_missing_seats(
     causes = {
         each.node: _find_signed_cause(task, each, nodes, readiness, seats, now_unix_s) for each in signed
     }
+    for node in causes.keys() & list_without_chain(unit, task):
+        causes[node] = causes[node] or "failed"
     able = {each.group for each in signed if causes[each.node] is None}
     has_enough = len(able) >= task.terms.min_seats
     awaited = list_undecided(unit, task, now_unix_s) if has_enough else load_parts(unit, task)

@@ -1,6 +1,7 @@
 """A hub without an external chain: rounds, crashes, hostile requests, backups and rewritten history."""
 
 import os
+import re
 import runpy
 import shutil
 import socket
@@ -32,6 +33,7 @@ from collegium.verify.deployed import describe_wrong_contracts
 from collegium.verify.discovery import find_deployment
 from contracts.api.lifecycle import NetworkTask, Participation
 from contracts.protocol.deployment import BUILTIN_CHAIN_ID, InvalidDeploymentError
+from contracts.protocol.governance_actions import Cancel
 from contracts.protocol.invite import Invite
 from contracts.protocol.messages import Opening
 from contracts.protocol.phase import Phase
@@ -428,6 +430,20 @@ def test_journal_is_refused_if_in_use_or_damaged(hub: HubFolder) -> None:
     with pytest.raises(CommandError) as damaged, open_chain(journal):
         pass
     assert (in_use.value.code, damaged.value.code) == ("hub_runs", "damaged_chain")
+
+
+def test_restore_names_the_open_tasks_of_a_chain_that_may_lack_blocks(hub, tmp_path):
+    restore = ("hub", "restore", tmp_path / "data", "--identity", write_identity(tmp_path))
+    with ensure_chain_runs(hub.settings):
+        connect_external(hub.anvil.rpc_url, COUNCIL_KEYS[0])
+        consortium = ChainConsortium.deploy(hub.anvil, tmp_path)
+        consortium.execute_action(Cancel(task=consortium.create_task()))
+        consortium.create_task()
+        hub.settings.deployment_file.write_bytes(consortium.deployment.to_json())
+        hub.run("hub", "backup", "--recipient", RECIPIENT, "--out", tmp_path / "data")
+    assert "cancel_task" not in str(hub.run(*restore, "--replace"))
+    shutil.rmtree(hub.folder)
+    assert re.findall(r"cancel_task task=(\d+)", str(hub.run(*restore))) == ["2"]
 
 
 def test_restore_keeps_later_blocks_and_nodes_notice_lost_ones(hub: HubFolder, tmp_path: Path) -> None:

@@ -68,8 +68,8 @@ def _is_node_call(settings: Settings, transaction: dict[str, Any]) -> bool:
     return transaction["to"] == rounds.lower() and str(transaction["input"]).startswith(selectors)
 
 
-def restore_chain(settings: Settings, saved: bytes) -> str:
-    """Install a backup's journal unless the hub's own continues it, and describe the result.
+def restore_chain(settings: Settings, saved: bytes) -> bool:
+    """Install a backup's journal unless the hub's own continues it, and return whether it was installed.
 
     Raises:
         CommandError: The chain is running, or the two journals contradict each other.
@@ -80,8 +80,8 @@ def restore_chain(settings: Settings, saved: bytes) -> str:
         file = journal_file(settings)
         current = read_journal(file) if file.exists() else b""
         if current.startswith(saved):
-            return f"the chain, from {file}, which has every block of the backup"
+            return False
         if not saved.startswith(current):
             raise bad_input(f"{file} contradicts the backup: move it away if it is damaged", "damaged_chain")
         install_file(file, saved, PRIVATE_MODE)
-    return "the chain as of the backup: nodes that saw later blocks stop (see docs/how-to/chains.md)"
+    return True

@@ -16,7 +16,7 @@ from orchestrator.rounds.aggregates import AggregateRepository
 from orchestrator.rounds.flower.coordinators import needs_coordinator
 from orchestrator.rounds.flower.tables import FlowerRunRecord, list_round_runs
 from orchestrator.tasks.alerts import AlertRepository
-from orchestrator.tasks.lifecycle import list_undecided
+from orchestrator.tasks.lifecycle import list_undecided, list_without_chain
 from orchestrator.worker.reconciler import rules as reconciler
 from orchestrator.worker.reconciler.rules import PlannedCall
 
@@ -71,7 +71,7 @@ class Reconciler:
         with self.database.read() as unit:
             tasks, last = unit[ProjectionRepository].tasks(), unit[ProjectionRepository].last_block()
             startable = (each for each in tasks if each.may_open_rounds and each.approved)
-            waiting = {each.task for each in startable if list_undecided(unit, each, now_unix_s)}
+            waiting = {each.task for each in startable if _awaits_networks(unit, each, now_unix_s)}
             waiting.update(unreviewed, (each.task for each in tasks if unit[AlertRepository].find_hold(each)))
         # Estimate the next block's time: an idle chain may produce no blocks, and a chain may be ahead of the
         # local clock.
@@ -146,6 +146,15 @@ class Reconciler:
             if not (is_retry_due(intent, now_unix_s) or reconciler.was_misapplied(intent, last))
         }
         return [send for send in sends if send.key not in taken], rounds
+
+
+def _awaits_networks(unit: UnitOfWork, task: TaskState, now_unix_s: int) -> bool:
+    """Return whether the next round waits for decisions, or would abort because nodes lack the chain."""
+    if list_undecided(unit, task, now_unix_s):
+        return True
+    if task.has_open_round or len(task.approved) < task.terms.min_seats:
+        return False
+    return len(set(task.approved) - list_without_chain(unit, task)) < task.terms.min_seats
 
 
 def _held_openings(unit: UnitOfWork, state: RoundState) -> Iterator[PlannedCall]:

@@ -117,6 +117,8 @@ def test_each_network_is_awaited_for_its_own_reason_until_enough_have_signed(
     assert hub.waits() == {"Birs hospitals_not_ready", "Doubs failed"}
     for node in (BIRS, DOUBS):
         scenario.approve(node)
+    assert hub.waits() == {"Doubs failed"}, "a round would abort while it cannot read the chain"
+    hub.report(DOUBS, "ready", {"East": "ready"})
     assert hub.waits() == {"hub working"}
     assert hub.waits(OVERDUE_S) == {"hub overdue"}
     hub.report(DOUBS, "ready", {"East": "ready"})
