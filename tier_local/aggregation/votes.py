@@ -40,16 +40,20 @@ def sum_votes(sums: Sequence[StratumSums]) -> StratumSums:
 
 
 def score_loss_changes(settings: DifferentialPrivacy, votes: Sequence[LossChanges]) -> dict[str, float]:
-    """Return each candidate's mean decrease in loss in nats, or 0 if the sites' noise could explain it."""
-    counts, std = [each.patients for each in votes], compute_sum_std(settings, len(votes[0].sums))
-    scales_S = np.array(compute_vote_scales(counts))
-    # An unlimited sum would defeat the cap on a site's weight.
-    limits_S = np.array(counts) + MIN_NOISE_MARGIN * std
+    """Return each candidate's mean decrease in loss in nats, or 0 if the sites' noise could explain it.
+
+    As in a private update, every patient weighs the same. With a cap, a small hospital of unusually sick
+    patients would refuse honest work for its whole network.
+    """
+    counts_S = np.array([each.patients for each in votes])
+    std = compute_sum_std(settings, len(votes[0].sums))
+    # No site can state more than the whole clip for each of its patients.
+    limits_S = counts_S + MIN_NOISE_MARGIN * std
     scores = {}
     for name in votes[0].sums:
-        total = float(scales_S @ np.clip([each.sums[name] for each in votes], -limits_S, limits_S))
-        is_clear = abs(total) > MIN_NOISE_MARGIN * std * float(np.linalg.norm(scales_S))
-        mean = float(np.clip(total / (scales_S @ counts), -1, 1))
+        total = float(np.clip([each.sums[name] for each in votes], -limits_S, limits_S).sum())
+        is_clear = abs(total) > MIN_NOISE_MARGIN * std * len(votes) ** 0.5
+        mean = float(np.clip(total / counts_S.sum(), -1, 1))
         scores[name] = settings.vote_clip_nats * mean if is_clear else 0.0
     return scores
 

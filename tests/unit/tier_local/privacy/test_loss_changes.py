@@ -69,7 +69,11 @@ def test_harm_shows_in_nats(generator):
     )
 
 
-def test_one_of_three_sites_cannot_outweigh_the_others():
-    honest, liar = LossChanges(patients=200, sums={"a": -150}), LossChanges(patients=1000, sums={"a": 1e11})
-    # It weighs under half, as if each of its patients had gained the whole clip.
-    assert score_loss_changes(SETTINGS, [honest, honest, liar])["a"] < 0.4 * (1 - 0.75) / 2 + 0.01
+def test_a_site_states_at_most_the_clip_for_each_of_its_patients():
+    honest, liar = LossChanges(patients=900, sums={"a": -450}), LossChanges(patients=100, sums={"a": 1e11})
+    assert score_loss_changes(SETTINGS, [honest, liar])["a"] == pytest.approx(0.4 * -0.35, abs=0.01)
+
+
+def test_every_patient_weighs_the_same():
+    large, small = LossChanges(patients=400, sums={"a": 0}), LossChanges(patients=40, sums={"a": -22})
+    assert score_loss_changes(SETTINGS, [large, small])["a"] == pytest.approx(0.4 * -22 / 440)
