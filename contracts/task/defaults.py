@@ -118,10 +118,7 @@ def recommend_settings(given: DraftSettings, hospital_size: int) -> dict[str, An
             settings = merge_settings(settings, _recommend_for_private_scratch(given))
     else:
         settings["training"]["inner_rounds"] = fit_inner_rounds(given, settings["training"]["inner_rounds"])
-    if (
-        get_setting(given, "data.kind") in INTERCEPT_KINDS
-        and get_setting(given, "data.options.hidden_sizes") == []
-    ):
+    if _has_intercept(merge_settings(settings, given)):
         settings["training"]["pools_intercepts"] = True
     if get_setting(given, "data.labels"):
         settings = merge_settings(settings, _recommend_for_labels(given))
@@ -173,6 +170,15 @@ def can_average_updates(given: DraftSettings) -> bool:
         Feature.COORDINATE_WISE: get_setting(given, "aggregation.rule") in COORDINATE_WISE_RULES,
     }
     return find_conflict(features) is None
+
+
+def _has_intercept(given: DraftSettings) -> bool:
+    """Return whether training leaves a model's mean prediction to one weight, or to one column of B."""
+    if get_setting(given, "data.kind") in INTERCEPT_KINDS:
+        return bool(get_setting(given, "data.options.hidden_sizes") == [])
+    labels, keys = get_setting(given, "data.labels"), ("privacy.calibrated", "training.gradient_averaging")
+    has_column = get_setting(given, "adapter.freeze_a") and all(get_setting(given, key) for key in keys)
+    return bool(has_column) and isinstance(labels, list) and len(labels) == 2
 
 
 def _recommend_votes(given: DraftSettings, rounds: int, hospital_size: int) -> dict[str, Any]:

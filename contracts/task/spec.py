@@ -185,9 +185,11 @@ class TaskSpec(SpecModel):
                 "training.averages_label_shares is for tables and the built-in trainer. It excludes "
                 "start_at_label_counts, the cyclic workflow, and gradient averaging without privacy"
             )
-        if training.pools_intercepts and self.data.kind not in INTERCEPT_KINDS:
+        has_column = self.data.labels and self.features[Feature.FREEZE_A]
+        if training.pools_intercepts and not (has_column or self.data.kind in INTERCEPT_KINDS):
             raise ValueError(
-                f"remove training.pools_intercepts, which is for {' and '.join(INTERCEPT_KINDS)}"
+                f"remove training.pools_intercepts, which is for {', '.join(INTERCEPT_KINDS)} and a "
+                "classifier with adapter.freeze_a"
             )
         return self
 

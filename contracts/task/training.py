@@ -17,7 +17,7 @@ Steps = Annotated[int, Field(ge=1, le=100_000)]
 TrainerName = Annotated[str, StringConstraints(pattern=r"^[a-z0-9][a-z0-9_.\-]{0,63}$")]
 TrainerArgument = Annotated[str, StringConstraints(pattern=r"^[^\x00-\x1f\x7f]*$", max_length=200)]
 INTERCEPT_KINDS = ("tabular-regression", "tabular-survival")
-"""The kinds that allow `pools_intercepts`."""
+"""The kinds whose intercepts are tensors, for `pools_intercepts`."""
 BUILTIN_TRAINER = "builtin"
 MIN_MASKING_SITES = 3
 """With two sites, each could subtract its own update from the sum."""
@@ -121,8 +121,9 @@ class Training(SpecModel):
             Each site sets its own, and averaging pools them. With differential privacy, it counts with noise.
         start_at_label_counts: Before its first step from the initial adapter, a site moves a classifier's
             bias to its own frequencies of the labels. For the models that cannot average them.
-        pools_intercepts: Weight the networks' intercepts by their sizes, without the cap. For the built-in
-            regression and survival kinds. A draft sets it for a linear model, whose intercept is unique.
+        pools_intercepts: Weight the members' intercepts by their sizes, without the cap. A draft sets it
+            for a linear regression or survival model, and for a private language model with two labels.
+            That one's intercept is B's first column, which gradient averaging also trains faster.
         adam_epsilon: Gradients well below this give steps in proportion to their size, as in SGD.
         batch_size: Examples per step. With differential privacy, it only states the expected batch.
         micro_batch_size: An upper limit on the examples per pass. Within it, each site chooses.

@@ -106,16 +106,27 @@ def _measure_risks() -> Iterator[Row]:
 
 
 def _measure_unlike_risks() -> Iterator[Row]:
-    """Give a small network five times the risk of a large one, through its case mix or for like patients."""
-    ratios = {}
+    """Give a small hospital five to ten times the risk of a large one, in another network or in the same."""
+    small, large, ratios = _SIZE // 2, 5 * _SIZE, {}
     for cause, sicker, offset in (("case mix", 2, 0), ("site", 0, 2)):
-        rows = _make_risks("small", _SIZE // 2, sicker, offset) + _make_risks("large", 5 * _SIZE, 0, 0)
-        run = _simulate("stays", rows, SEEDS[0], site_column="site")
-        risk = fmean(row["probability_yes"] for row in run.predict(rows))
-        ratios[cause] = risk / fmean(row["label"] == "yes" for row in rows)
+        rows = _make_risks("small", small, sicker, offset) + _make_risks("large", large, 0, 0)
+        ratios[f"{cause} between networks"] = _compare_risks("stays", rows, "yes")
+        rows = [
+            row | {"site": f"{row['site']}-{at % 2}", "network": f"n{at % 2}"} for at, row in enumerate(rows)
+        ]
+        ratios[f"{cause} within networks"] = _compare_risks("stays", rows, "yes", network_column="network")
+    rows = [row | {"site": "small"} for row in _make_notes(small, 0, 0.2)]
+    rows += [row | {"site": "large"} for row in _make_notes(large, 1, 0.02)]
+    ratios["language"] = _compare_risks("notes", rows, "y")
     how = ", ".join(f"{cause} {each:.2f}" for cause, each in ratios.items())
     error = max(abs(each - 1) for each in ratios.values())
     yield Row.at_most("defaults.unlike_risk_ratio_error", error, "", 0.2, f"ratios of {how}; one seed")
+
+
+def _compare_risks(name: str, rows: Rows, event: str, **options: object) -> float:
+    run = _simulate(name, rows, SEEDS[0], site_column="site", **options)
+    risk = fmean(row[f"probability_{event}"] for row in run.predict(rows))
+    return risk / fmean(row["label"] == event for row in rows)
 
 
 def _make_risks(site: str, count: int, sicker: float, offset: float) -> Rows:

@@ -3,11 +3,13 @@
 from collections.abc import Iterator, Sequence
 
 from contracts.adapter.manifest import NamedTensor, Tensors
+from contracts.adapter.slices import get_layout, join_slices
 from contracts.aggregation.blocks import map_slices
 from contracts.aggregation.refit import refit
 from contracts.aggregation.weighted_mean import weighted_mean
 from contracts.aggregation.weights import MIN_SITE_CAP, cap_weights
 from contracts.task import TaskSpec
+from contracts.task.label_shares import Member, pool_by_size, pools_by_size
 
 _MAX_PATIENTS = 10**7
 
@@ -33,15 +35,16 @@ def compute_site_weights(spec: TaskSpec, examples: Sequence[int]) -> list[int]:
 
 
 def federated_average(
-    adapters: Sequence[Tensors], weights: Sequence[int], spec: TaskSpec, parent: Tensors
+    adapters: Sequence[Tensors], examples: Sequence[int], spec: TaskSpec, parent: Tensors
 ) -> Iterator[bytes | memoryview]:
     """Yield the weighted mean of the sites' adapters as the chunks of a safetensors file.
 
-    Works on one LoRA module or a few megabytes at a time, which keeps the server's memory small.
+    Works on one LoRA module or a few megabytes at a time, which keeps the server's memory small. The
+    weights that set a model's mean prediction are pooled as between networks.
 
     Args:
         adapters: One adapter per site, in a fixed order.
-        weights: A positive weight for each adapter.
+        examples: The count that each site reported, for `compute_site_weights`.
         spec: The task. Its `aggregation.space` selects between averaging the tensors directly and refitting
             LoRA factors to the mean of their products.
         parent: The adapter that the sites started from.
@@ -49,6 +52,7 @@ def federated_average(
     Raises:
         NonFiniteError: The mean contains NaN or infinity.
     """
+    weights = compute_site_weights(spec, examples)
     rule, total = spec.aggregation, sum(weights)
     tensors: Iterator[NamedTensor]
     # A single adapter is its own mean, which a refit would only approximate.
@@ -56,4 +60,9 @@ def federated_average(
         tensors = map_slices(lambda parts: weighted_mean(parts, weights, total), adapters)
     else:
         tensors = refit(adapters, [weight / total for weight in weights], parent, rule.ridge_millionths)
+    if pools_by_size(spec) and len(adapters) > 1:
+        is_capped = spec.training.site_weights != "equal" and not spec.sends_noisy_size
+        members = list(map(Member, adapters, weights, examples if is_capped else weights))
+        mean = join_slices(tensors, {name: get_layout(parent, name) for name in parent})
+        tensors = pool_by_size(spec, parent, mean, members)
     return spec.manifest.encode_slices(tensors)

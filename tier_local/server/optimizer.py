@@ -6,18 +6,22 @@ one slice of a tensor at a time, and keeps its state in a temporary file.
 
 import math
 import os
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import BinaryIO
 
 import numpy as np
 from numpy.typing import NDArray
 
-from contracts.adapter.manifest import Buffer, Tensors
+from contracts.adapter.manifest import Buffer, FloatArray, Tensors
 from contracts.adapter.slices import iter_named_slices
 from contracts.task import TaskSpec
+from contracts.task.label_shares import LORA_B
 
 # PyTorch's defaults, which the sites use in tasks without gradient averaging.
 _BETA_1, _BETA_2, _CLIP_EPSILON = 0.9, 0.999, 1e-6
+_INTERCEPT_RATE_FACTOR = 40
+"""B's first column must outrun all the others, which can shift the mean prediction too (ADR 0134)."""
 
 
 class ServerAdamW:
@@ -60,10 +64,22 @@ class ServerAdamW:
         decay = 1 - learning_rate * self._training.weight_decay
         yield self._manifest.file_header()
         self._file.seek(0)
-        for (_, values), mean in zip(iter_named_slices(adapter), _iter_mean(gradients, weights), strict=True):
+        slices = zip(self._iter_rate_factors(adapter), _iter_mean(gradients, weights), strict=True)
+        for (values, factors), mean in slices:
             first, second = self._update_moments((mean * clip).astype(np.float32))
             change = step_size * first / (np.sqrt(second) / correction + self._training.adam_epsilon)
-            yield (values * decay - change).astype(values.dtype).tobytes()
+            yield (values * decay - factors * change).astype(values.dtype).tobytes()
+
+    def _iter_rate_factors(self, adapter: Tensors) -> Iterator[tuple[FloatArray, FloatArray | float]]:
+        """Yield each slice of an adapter with its values' multiples of the learning rate."""
+        shapes, starts = {each.name: each.shape for each in self._manifest.tensors}, Counter[str]()
+        for name, values in iter_named_slices(adapter):
+            if self._training.pools_intercepts and name.endswith(LORA_B):
+                columns = (starts[name] + np.arange(values.size).reshape(values.shape)) % shapes[name][1]
+                starts[name] += values.size
+                yield values, np.where(columns, 1, _INTERCEPT_RATE_FACTOR).astype(np.float32)
+            else:
+                yield values, 1.0
 
     def _update_moments(self, gradient: NDArray[np.float32]) -> NDArray[np.float32]:
         """Update the two moments of the file's next slice, and return them, stacked."""

@@ -16,7 +16,7 @@ from contracts.task import TaskSpec
 from contracts.task.communication import compresses_inner_rounds
 from contracts.task.label_shares import LABEL_SHARES
 from contracts.task.training import StepRange
-from tier_local.aggregation.fedavg import federated_average
+from tier_local.aggregation.fedavg import compute_site_weights, federated_average
 from tier_local.aggregation.swarm import select_aggregator
 from tier_local.common.files import mmap_chunks
 from tier_local.compression import DeltaEncoder, require_delta_format
@@ -85,7 +85,7 @@ class FedAvg:
     def run_inner_round(self, request: Train, start: Tensors) -> InnerRoundResult:
         """Return the weighted mean of the adapters that the sites train in parallel."""
         terms = self.summation.collect_updates(request, start)
-        mean = federated_average(terms.tensors, terms.weights, self.spec, start)
+        mean = federated_average(terms.tensors, terms.examples, self.spec, start)
         return InnerRoundResult(mean, terms.metrics, request.inner_round.total)
 
 
@@ -108,8 +108,8 @@ class CompressedFedAvg:
         updates = self.sites.ask(
             OutgoingRequest(request, read, self.sites.active, adapters, delta=self._delta)
         )
-        terms = WeightedTerms.from_updates(spec, updates)
-        chunks = federated_average(terms.tensors, terms.weights, spec, start)
+        terms = WeightedTerms.from_updates(updates)
+        chunks = federated_average(terms.tensors, terms.examples, spec, start)
         mean = spec.manifest.views(mmap_chunks(chunks, self.encoder.folder))
         if inner.number == inner.total:
             return InnerRoundResult(self.encoder.add_residual(mean), terms.metrics, inner.total)
@@ -145,7 +145,8 @@ class GradientAveraging:
             steps = training.count_steps(sum(records) // len(records))
         step = StepRange(number - 1, number, steps)
         (learning_rate,) = compute_learning_rates(training, request.job.round_number, step, number - 1)
-        chunks = self.optimizer.step(start, gradients, terms.weights, learning_rate)
+        weights = compute_site_weights(self.spec, terms.examples)
+        chunks = self.optimizer.step(start, gradients, weights, learning_rate)
         # The loss of a single batch is noisy, so average a quarter of the steps, as a site does otherwise.
         return InnerRoundResult(chunks, terms.metrics, steps, loss_window=max(1, steps // 4))
 

@@ -8,7 +8,6 @@ from typing import Protocol, Self
 
 from contracts.adapter.manifest import Buffer, Tensors
 from contracts.job import PARENT, Job
-from contracts.task import TaskSpec
 from contracts.task.compatibility import Feature, find_conflict
 from contracts.task.training import MIN_MASKING_SITES
 from tier_local.aggregation import masked_sums
@@ -38,20 +37,21 @@ _WORK_TIME_SHARE, _MASKING_TIME_SHARE = 0.8, 0.3
 class WeightedTerms:
     """Adapters or gradients whose weighted mean is that of the sites', and each site's metrics.
 
+    `examples` has the count behind each term, for `compute_site_weights`.
     `shift` is the mean of what the sites added to the start before they computed a gradient.
     """
 
     tensors: Sequence[Tensors]
-    weights: Sequence[int]
+    examples: Sequence[int]
     metrics: Mapping[str, TrainingMetrics]
     shift: Shift = field(default_factory=dict)
 
     @classmethod
-    def from_updates(cls, spec: TaskSpec, updates: Mapping[str, tuple[TrainingMetrics, Tensors]]) -> Self:
+    def from_updates(cls, updates: Mapping[str, tuple[TrainingMetrics, Tensors]]) -> Self:
         """Weight each site's adapter or gradient by the count that it reports."""
         metrics = {site: each for site, (each, _) in updates.items()}
-        weights = compute_site_weights(spec, [each.records for each in metrics.values()])
-        return cls([tensors for _, tensors in updates.values()], weights, metrics)
+        examples = [each.records for each in metrics.values()]
+        return cls([tensors for _, tensors in updates.values()], examples, metrics)
 
 
 class Summation(Protocol):
@@ -91,7 +91,7 @@ class PlainSum:
     def collect_updates(self, request: Train, start: Tensors) -> WeightedTerms:
         """Return each site's adapter or gradient, weighted by the count that it reports."""
         delivery = OutgoingRequest(request, ReplyReader.read_update, self.sites.active, {PARENT: start})
-        return WeightedTerms.from_updates(self.job.spec, self.sites.ask(delivery))
+        return WeightedTerms.from_updates(self.sites.ask(delivery))
 
     def collect_votes(
         self, request: Evaluate, adapters: Mapping[str, Tensors], proposals: Mapping[str, Buffer]

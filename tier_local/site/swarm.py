@@ -15,7 +15,7 @@ from pathlib import Path
 from contracts.adapter.manifest import Tensors
 from contracts.digests import digest_chunks
 from contracts.task import TaskSpec
-from tier_local.aggregation.fedavg import compute_site_weights, federated_average
+from tier_local.aggregation.fedavg import federated_average
 from tier_local.aggregation.swarm import COUNT_BYTES, Keyring, count_update_bytes, select_aggregator
 from tier_local.common.errors import JobFailedError, PolicyRefusalError
 from tier_local.common.files import mmap_chunks
@@ -93,7 +93,7 @@ class SwarmRound:
             plaintext = self.keyring.decrypt(sender, self._context, message, folder)
             records.append(int.from_bytes(plaintext[:COUNT_BYTES]))
             adapters.append(spec.manifest.decode(plaintext[COUNT_BYTES:]))
-        average = federated_average(adapters, compute_site_weights(spec, records), spec, self.start)
+        average = federated_average(adapters, records, spec, self.start)
         return spec.manifest.decode(mmap_chunks(average, folder))
 
     @cached_property

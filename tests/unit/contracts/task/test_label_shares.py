@@ -9,6 +9,7 @@ from contracts.task.draft import Draft
 from contracts.task.label_shares import LABEL_SHARES, aggregate_proposals
 from contracts.task.proposal import weigh_proposals
 from contracts.task.recipe import Recipe
+from tier_local.aggregation.fedavg import federated_average
 
 TABLE = {"kind": "tabular-classification", "inputs": ["age"], "target": "died", "labels": ["no", "yes"]}
 SETTINGS = {"name": "risk", "hospital_size": 2000, "training": {"learning_rate": 0.01, "batch_size": 32}}
@@ -89,3 +90,33 @@ def test_a_linear_models_intercept_follows_the_sizes_within_a_limit(first, poole
     adapters = [dict.fromkeys(["mlp.0.bias", "mlp.0.weight"], np.float32([each])) for each in (first, 0)]
     found = aggregate(draft, [2000, 80_000], adapters)
     assert (found["mlp.0.bias"][0], found["mlp.0.weight"][0]) == pytest.approx((pooled, first / 2))
+
+
+def test_a_round_without_learning_keeps_the_pooled_model():
+    """Hospitals put in their own frequencies in every round, so only the bias can remember their case mix."""
+    shares, sizes = np.float32([[0.8, 0.2], [0.98, 0.02]]), [2000, 8000]
+    first = aggregate(DRAFT, sizes, [{LABEL_SHARES: each, "mlp.0.bias": -np.log(each)} for each in shares])
+    second = aggregate(DRAFT, sizes, [{**first, LABEL_SHARES: each} for each in shares])
+    assert all(second[name] == pytest.approx(each, abs=1e-5) for name, each in first.items())
+
+
+@pytest.mark.parametrize(("large", "pooled"), [(-3, -121.5 / 41), (100, 49.25 + 2)])
+def test_a_classifiers_first_column_follows_the_sizes_within_the_median_update(large, pooled):
+    data = {"kind": "choices", "labels": ["no", "yes"], "prompt": "{text}", "max_tokens": 64}
+    privacy, model = {"epsilon": 8, "unit": "patient"}, "folder:base"
+    draft = Draft.parse(
+        {**SETTINGS, "model": model, "data": data, "privacy": privacy, "adapter": {"freeze_a": True}}
+    )
+    adapters = [{"last.lora_B.weight": np.full((2, 2), each, np.float32)} for each in (-1.5, large)]
+    found = aggregate(draft, [2000, 80_000], adapters)["last.lora_B.weight"]
+    assert found == pytest.approx(np.array([[pooled, (large - 1.5) / 2]] * 2))
+
+
+@pytest.mark.parametrize("changes", [{}, {"privacy": {"epsilon": 8, "unit": "patient"}}])
+def test_a_network_pools_its_hospitals_as_a_task_pools_its_networks(changes):
+    shares = np.float32([[0.8, 0.2], [0.98, 0.02]])
+    adapters = [{LABEL_SHARES: each, "mlp.0.bias": np.float32([0, -3]) - np.log(each)} for each in shares]
+    spec = DRAFT.update(changes).to_spec().model_copy(update={"manifest": Manifest.from_tensors(adapters[0])})
+    found = spec.manifest.decode(b"".join(federated_average(adapters, [2000, 80_000], spec, adapters[0])))
+    assert found[LABEL_SHARES][1] == pytest.approx(2000 / 82_000, rel=1e-4)
+    assert np.diff(found["mlp.0.bias"] + np.log(found[LABEL_SHARES])) == pytest.approx(-3, abs=1e-4)
