@@ -23,7 +23,6 @@ from contracts.adapter.manifest import FloatArray, NamedTensor, Tensors
 from contracts.aggregation.blocks import Float64Array
 from contracts.aggregation.contribution import Contribution, aggregate, aggregate_slices, select_distinct
 from contracts.task import TaskSpec
-from contracts.task.data import is_builtin_kind
 
 LABEL_SHARES = "label_shares"
 """The tensor's name."""
@@ -77,7 +76,7 @@ def pool_by_size(
     if spec.training.averages_label_shares and LABEL_SHARES in parent:
         shares_NS = np.array([each.tensors[LABEL_SHARES] for each in members], np.float64).clip(MIN_SHARE, 1)
         pooled[LABEL_SHARES] = _pool(members, shares_NS)
-        if bias and is_builtin_kind(spec.data.kind):
+        if bias:
             changes_NS = np.array([each.tensors[bias] for each in members], np.float64) - capped[bias]
             risks_NS = shares_NS * _exponentiate(changes_NS.clip(-_MAX_BIAS_CHANGE, _MAX_BIAS_CHANGE))
             ratios_S = _pool(members, risks_NS).astype(np.float64) / pooled[LABEL_SHARES]

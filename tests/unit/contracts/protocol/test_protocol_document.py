@@ -1,7 +1,7 @@
 """Checks the protocol reference against the ABI, and runs its aggregation code against ours."""
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import product
 from typing import Any, get_args
 
@@ -15,11 +15,11 @@ from contracts.aggregation.spec import AggregationRule, get_weighting
 from contracts.aggregation.weights import cap_weights
 from contracts.protocol import abi, governance_actions, settlement
 from contracts.protocol.phase import Phase
-from contracts.task import TaskSpec
 from contracts.task.parent import Parent, next_parent
 from contracts.task.proposal import weigh_proposals
 from tests.support.paths import REPOSITORY
 from tests.support.protocol_examples import DEPLOYMENT, address, digest
+from tests.support.task_specs import task_spec
 
 PAGE = (REPOSITORY / "docs/reference/protocol.md").read_text()
 RULES = [
@@ -114,24 +114,32 @@ def adapter(seed: int) -> Tensors:
     return tensors
 
 
+def name_rule(spec: dict[str, Any]) -> str:
+    return "-".join(map(str, spec["aggregation"].values()))
+
+
 def test_every_rule_is_covered() -> None:
     assert len({each["aggregation"]["rule"] for each in SPECS}) == len(get_args(get_args(AggregationRule)[0]))
 
 
-@pytest.mark.parametrize("written", SPECS, ids=lambda spec: "-".join(map(str, spec["aggregation"].values())))
-def test_reference_code_produces_the_same_files(written: dict[str, Any]) -> None:
+def compare_rounds(written: dict[str, Any], make_adapter: Callable[[int], Tensors]) -> None:
+    """Aggregate three rounds with the page's code and with ours."""
     page: dict[str, Any] = {}
     exec("\n".join(code_blocks("python")), page)
-    tensors = adapter(0)
+    tensors, base = make_adapter(0), task_spec()
+    written = {"training": {}} | written
     parent = Parent(digest(0), b"", tensors)
-    spec = TaskSpec.model_construct(
-        manifest=Manifest.from_tensors(tensors),
-        aggregation=TypeAdapter(AggregationRule).validate_python(written["aggregation"]),
+    spec = base.model_copy(
+        update={
+            "manifest": Manifest.from_tensors(tensors),
+            "aggregation": TypeAdapter(AggregationRule).validate_python(written["aggregation"]),
+            "training": base.training.model_copy(update=written["training"]),
+        }
     )
     sizes = {1: 70, 2: 11, 3: 2**64 - 1, 4: 0, 5: 5} if get_weighting(spec.aggregation) == "size" else {}
     headers = {digest(seed): records.to_bytes(8, "little") for seed, records in sizes.items()}
     for seeds in ((3, 1, 2, 3, 5, 4), (2, 1), (3,)):
-        accepted = [(digest(seed), sizes.get(seed, 0), adapter(seed)) for seed in seeds]
+        accepted = [(digest(seed), sizes.get(seed, 0), make_adapter(seed)) for seed in seeds]
         weights = weigh_proposals(spec, map(digest, seeds), lambda name, _: headers[name])
         parent = next_parent(
             spec,
@@ -143,6 +151,26 @@ def test_reference_code_produces_the_same_files(written: dict[str, Any]) -> None
         )
         assert page["next_parent"](written, tensors, accepted) == parent.data
         tensors = spec.manifest.decode(parent.data)
+
+
+@pytest.mark.parametrize("written", SPECS, ids=name_rule)
+def test_reference_code_produces_the_same_files(written: dict[str, Any]) -> None:
+    compare_rounds(written, adapter)
+
+
+def pooled_adapter(seed: int) -> Tensors:
+    """Return every tensor that can be pooled, and others. The third network's exceed all limits."""
+    random, scale = np.random.default_rng(seed), 30 if seed == 3 else 0.3
+    shapes = {"mlp.8.bias": 4, "mlp.10.bias": 6, "baseline.weight": (5, 1), "q.lora_B.weight": (300, 3)}
+    tensors = {name: random.normal(0, scale, shape) for name, shape in shapes.items()}
+    tensors["label_shares"] = random.uniform(0, 0.01, 6) + (seed == 3) * np.array([-1, 2, 0.5, 0, 0, 0])
+    return {name: each.astype(np.float32) for name, each in tensors.items()}
+
+
+@pytest.mark.parametrize("rule", [x for x in SPECS if "space" not in x["aggregation"]], ids=name_rule)
+@pytest.mark.parametrize("key", ["averages_label_shares", "pools_intercepts"])
+def test_reference_code_pools_to_the_same_files(rule: dict[str, Any], key: str) -> None:
+    compare_rounds(rule | {"training": {key: True}}, pooled_adapter)
 
 
 def test_reference_code_produces_the_same_weights() -> None:
