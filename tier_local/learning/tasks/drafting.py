@@ -424,6 +424,9 @@ def _continue_from(
         if earlier.data.tags.generates_text and adapter["method"] == "full":
             # LoRA's rate would ruin the weights.
             changes["training"] = {"learning_rate": earlier.training.learning_rate}
+    if freeze_a and settings["data"].get("labels") and not (earlier and earlier.training.pools_intercepts):
+        # A is not fitted again, and under any other A, B's first column is no intercept.
+        changes = merge_settings(changes, {"training": {"pools_intercepts": False}})
     warn(
         f"every network will get the weights in {start.file}, and no ε of this task covers the records "
         "behind them. Each hospital has to approve the task with `--accept-weights initial-adapter`."

@@ -28,13 +28,13 @@ class Drafts:
 
     def begin(self, rows: Rows, data: dict[str, Any], **options: Any) -> Data:
         options |= {"note": "note"} if "note" in rows[0] else {}
-        task = collegium.draft(rows, self._model, **self._options, **options).update(data=data)
+        task = collegium.draft(rows, self._model, **self._options | options).update(data=data)
         spec = task.build(self._run).spec
         collegium.Run.create(self._run, spec, model_cache=task.model_cache, columns=task.columns)
         return spec.data
 
     def resume(self, rows: Rows, **options: Any) -> collegium.Task:
-        return collegium.draft(rows, start_from=self._run, warn=self.said.append, **self._options, **options)
+        return collegium.draft(rows, start_from=self._run, warn=self.said.append, **self._options | options)
 
     @property
     def changes(self) -> str:
@@ -110,3 +110,9 @@ def test_a_table_keeps_its_mix_of_labels(tmp_path: Path) -> None:
     drafts, rows = Drafts(None, tmp_path), make_table(100)
     earlier = drafts.begin(rows, {"stratum_weights": "equal"}, kind="tabular-classification")
     assert drafts.resume(rows).spec.data == earlier
+
+
+@pytest.mark.parametrize("is_fitted", [False, True])
+def test_only_a_fitted_a_gives_b_an_intercept(drafts: Drafts, is_fitted: bool) -> None:
+    drafts.begin(rows := make_labelled("ab"), {}, private=is_fitted)
+    assert drafts.resume(rows, private=True, freeze_a=True).spec.training.pools_intercepts == is_fitted
