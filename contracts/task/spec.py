@@ -89,7 +89,7 @@ class TaskSpec(SpecModel):
     purpose: Annotated[str, Field(min_length=1, max_length=300, pattern=r"^[^\x00-\x1f\x7f]*$")] | None = None
     """A one-line description of what the model is for. A hub creates no task without it."""
     author: Annotated[str, Field(min_length=1, max_length=200, pattern=r"^[^\x00-\x1f\x7f]*$")] | None = None
-    """Who wrote the task, such as a person and their institution. Hospitals see it, but cannot verify it."""
+    """The author, such as a person and their institution. Hospitals see it, but cannot verify it."""
     plugin: Digest | None = None
     """The SHA-256 of the wheel that provides the task's kind or trainer. Each hospital must approve it."""
     base_model: BaseModelSpec
