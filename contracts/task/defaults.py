@@ -259,7 +259,9 @@ def _recommend_for_labels(given: DraftSettings) -> DraftSettings:
     )
     # Trained weights hold their mix already, or say that they average it.
     is_new = is_counted and not given.get("start_from")
-    averages = is_new and can_average and get_setting(given, "training.averages_label_shares", True)
+    # Quantization would turn a rare label's frequency into 0.
+    is_exact = get_setting(given, "compression.method") != "quantized_delta"
+    averages = is_new and can_average and get_setting(given, "training.averages_label_shares", is_exact)
     counting = {
         "averages_label_shares": averages or None,
         "start_at_label_counts": (is_new and not averages) or None,

@@ -120,3 +120,8 @@ def test_a_network_pools_its_hospitals_as_a_task_pools_its_networks(changes):
     found = spec.manifest.decode(b"".join(federated_average(adapters, [2000, 80_000], spec, adapters[0])))
     assert found[LABEL_SHARES][1] == pytest.approx(2000 / 82_000, rel=1e-4)
     assert np.diff(found["mlp.0.bias"] + np.log(found[LABEL_SHARES])) == pytest.approx(-3, abs=1e-4)
+
+
+def test_a_compressed_table_holds_its_mix_in_the_bias():
+    training = DRAFT.update({"compression": {"method": "quantized_delta"}}).to_spec().training
+    assert (training.averages_label_shares, training.start_at_label_counts) == (False, True)
