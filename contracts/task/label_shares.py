@@ -37,7 +37,7 @@ _MAX_BIAS_CHANGE = 8
 _SQUARINGS = 20
 
 
-class Member(NamedTuple):
+class SizedAdapter(NamedTuple):
     """A network's or a hospital's adapter, its capped weight, and its stated size or 0."""
 
     tensors: Tensors
@@ -59,7 +59,7 @@ def aggregate_proposals(
     if not pools_by_size(spec):
         return aggregate_slices(spec.aggregation, contributions, parent=parent)
     updates = [replace(each, tensors=without_shares(spec, parent, each.tensors)) for each in contributions]
-    members = [Member(each.tensors, each.weight, each.size) for each in select_distinct(contributions)]
+    members = [SizedAdapter(each.tensors, each.weight, each.size) for each in select_distinct(contributions)]
     return pool_by_size(spec, parent, aggregate(spec.aggregation, updates, parent=parent), members)
 
 
@@ -69,7 +69,7 @@ def pools_by_size(spec: TaskSpec) -> bool:
 
 
 def pool_by_size(
-    spec: TaskSpec, parent: Tensors, capped: Tensors, members: Sequence[Member]
+    spec: TaskSpec, parent: Tensors, capped: Tensors, members: Sequence[SizedAdapter]
 ) -> Iterator[NamedTensor]:
     """Return the tensors of an aggregate by capped weights, with the members' frequencies or intercepts."""
     bias, pooled = _find_bias(parent), {}
@@ -97,24 +97,24 @@ def _find_bias(adapter: Tensors) -> str:
     )
 
 
-def _list_sizes(members: Sequence[Member]) -> list[int]:
+def _list_sizes(members: Sequence[SizedAdapter]) -> list[int]:
     median = median_low([each.size for each in members if each.size] or [1])
     return [each.size or median for each in members]
 
 
-def _average_by_size(members: Sequence[Member], values: Sequence[FloatArray]) -> Float64Array:
+def _average_by_size(members: Sequence[SizedAdapter], values: Sequence[FloatArray]) -> Float64Array:
     sizes = _list_sizes(members)
     terms = [size * each.astype(np.float64) for each, size in zip(values, sizes, strict=True)]
     return np.asarray(np.cumsum(terms, axis=0)[-1] / sum(sizes))
 
 
-def _pool_intercept(members: Sequence[Member], name: str, capped: FloatArray) -> FloatArray:
+def _pool_intercept(members: Sequence[SizedAdapter], name: str, capped: FloatArray) -> FloatArray:
     change = _average_by_size(members, [each.tensors[name] for each in members]) - capped
     return np.asarray(capped + change.clip(-MAX_INTERCEPT_CHANGE, MAX_INTERCEPT_CHANGE), np.float32)
 
 
 def _pool_first_column(
-    members: Sequence[Member], name: str, parent: FloatArray, capped: FloatArray
+    members: Sequence[SizedAdapter], name: str, parent: FloatArray, capped: FloatArray
 ) -> FloatArray:
     """Pool the column of B that acts as a bias. It has no unit, so the median update limits the change."""
     columns, pooled = [each.tensors[name][:, 0] for each in members], capped.copy()
@@ -144,7 +144,7 @@ def _take_logarithm(values: Float64Array) -> Float64Array:
     return np.asarray((values - 1) * 2**_SQUARINGS)
 
 
-def _pool(members: Sequence[Member], shares_NS: Float64Array) -> FloatArray:
+def _pool(members: Sequence[SizedAdapter], shares_NS: Float64Array) -> FloatArray:
     """Move from the mean by capped weights towards that by sizes, as far as `MAX_SIZE_EFFECT` allows."""
     capped_S = _average(shares_NS, [max(1, each.weight) for each in members])
     sized_S = _average(shares_NS, _list_sizes(members))
