@@ -223,6 +223,12 @@ SUITES: Mapping[str, Sequence[Batch]] = {
             prerequisites=("var/tools/.containers",),
         ),
         Batch(
+            ("deploy/test_running_upgrade.py",),
+            12,
+            ("contracts/versions.py", "tests/formats/states"),
+            processes=1,
+        ),
+        Batch(
             ("deploy/test_networks.py", "deploy/test_pilot.py", "deploy"),
             20,
             ("deploy/hub", "deploy/node", "deploy/proxy", "deploy/install.sh", "collegium/common/machine"),

@@ -48,12 +48,13 @@ SERVICES = (
 Pilot = dict[str, Machine]
 
 
-def install(machine: Machine) -> None:
+def install(machine: Machine, program: Path = COLLEGIUM_PROGRAM) -> None:
     """Put `collegium` on the path, within reach of all users. Only the machine's overlay changes."""
     folders = {folder for path in (REPOSITORY, sys.prefix, sys.base_prefix) for folder in Path(path).parents}
     for folder in folders:
         (own := machine.file(str(folder))).chmod(own.stat().st_mode | 0o001)
-    machine.file("/usr/local/bin/collegium").symlink_to(COLLEGIUM_PROGRAM)
+    (link := machine.file("/usr/local/bin/collegium")).unlink(missing_ok=True)
+    link.symlink_to(program)
 
 
 def write_records(folder: Path, pilot: Pilot) -> None:
@@ -117,8 +118,8 @@ def pilot(namespaces: None, tmp_path_factory: pytest.TempPathFactory) -> Iterato
         yield created
 
 
-def run_pilot(pilot: Pilot, variant: Page) -> None:
-    """Follow the guide, with the task and its approval from `variant`."""
+def start_task(pilot: Pilot, task: str, approval_step: str) -> str:
+    """Follow the guide with these two steps, until both hospitals have approved. Return the spec's digest."""
     hub, checks = pilot["hub"], {}
     (admin,) = re.findall("council member (0x[0-9a-fA-F]{40})", hub.follow(PAGE["hub"]))
 
@@ -134,24 +135,30 @@ def run_pilot(pilot: Pilot, variant: Page) -> None:
     first, second = sorted(checks)
     approval = PAGE["approve the enrolments"].replace(" 1 2 ", f" {first} {second} ")
     output = hub.follow(approval, CHECK_1=checks[first], CHECK_2=checks[second])
-    # One variant suffices to show several rounds.
-    task = variant["task"] if variant is PAGE else variant["task"].replace("--rounds 3", "--rounds 1")
     output += hub.follow(task, MODEL=MODEL)
     digests = re.findall("council sign (0x[0-9a-f]{64})", output)
     hub.follow(PAGE["council signs"], typed="yes\n" * 3, DIGESTS=" ".join(digests))
 
-    def approve(machine: Machine) -> str:
+    def approve(machine: Machine) -> None:
         tasks = wait_for(machine, "tasks", 'any(.items[]; .state == "offered")')["items"]
-        machine.follow(variant["hospital approves"], typed="yes\n")
-        return next(str(each["spec_digest"]) for each in tasks if each["state"] == "offered")
+        machine.follow(approval_step, typed="yes\n")
+        offered.update(each["spec_digest"] for each in tasks if each["state"] == "offered")
 
-    def take_part(machine: Machine) -> None:
-        delivered = wait_for(machine, f"tasks/{approve(machine)}/model", ".digest")
+    offered: set[str] = set()
+    at_both(pilot, approve)
+    return offered.pop()
+
+
+def fetch_models(pilot: Pilot, spec_digest: str) -> None:
+    """Wait for the task's end, and check that both hospitals get the hub's latest model."""
+
+    def fetch(machine: Machine) -> None:
+        delivered = wait_for(machine, f"tasks/{spec_digest}/model", ".digest")
         machine.follow(PAGE["fetch"])
         assert file_digest(machine.file("/root/model/adapter.safetensors")) == delivered["digest"]
 
-    at_both(pilot, take_part)
-    (latest,) = (model for model in run_json(hub, "api list_models")["items"] if model["is_latest"])
+    at_both(pilot, fetch)
+    (latest,) = (model for model in run_json(pilot["hub"], "api list_models")["items"] if model["is_latest"])
     for name in HOSPITALS:
         assert file_digest(pilot[name].file("/root/model/adapter.safetensors")) == latest["digest"]
         datasets = run_json(pilot[name], "hospital dataset")["items"]
@@ -159,7 +166,7 @@ def run_pilot(pilot: Pilot, variant: Page) -> None:
 
 
 def test_each_hospital_gets_the_model_in_12_commands(pilot: Pilot) -> None:
-    run_pilot(pilot, PAGE)
+    fetch_models(pilot, start_task(pilot, PAGE["task"], PAGE["hospital approves"]))
     assert PAGE.not_run == set()
     assert PAGE.commands_run <= MAX_COMMANDS
     pilot["aurora"].run("collegium predict ~/model ~/stays.csv")
@@ -190,7 +197,9 @@ def test_upgraded_machines_train_lora_under_new_contracts(pilot: Pilot) -> None:
     for number, machine in enumerate(pilot.values()):
         write_notes(machine, range(number * PATIENTS, (number + 1) * PATIENTS))
     at_both(pilot, upgrade)
-    run_pilot(pilot, LORA_PAGE)
+    # One variant suffices to show several rounds.
+    task = LORA_PAGE["task"].replace("--rounds 3", "--rounds 1")
+    fetch_models(pilot, start_task(pilot, task, LORA_PAGE["hospital approves"]))
     for name in HOSPITALS:
         assert len(run_json(pilot[name], "hospital budget")["tasks"]) == 2
         tasks = wait_for(pilot[name], "tasks", '[.items[].state] == ["finished", "finished"]')["items"]
