@@ -29,6 +29,7 @@ _NETWORKS, _HOSPITALS = (2, 2) if TINY else (3, 3)
 _PATIENTS, _TEST_PATIENTS = (30, 20) if TINY else (400, 500)
 _TRAINING = _NETWORKS * _HOSPITALS * _PATIENTS
 _RARE_LABEL, _RARE_SHARE = "negative", 0.15 if TINY else 0.05
+_SKEW = 0.7
 _CLASSIFIERS = ("sentiment", "icd10")
 _TASKS = os.environ["TASKS"].split(",") if os.environ.get("TASKS") else list(_CLASSIFIERS)
 
@@ -40,6 +41,7 @@ class _Result:
     value: float
     cpu_s: float
     relaxed_rules: tuple[str, ...]
+    refused_share: float
 
 
 def run() -> Iterator[Row]:
@@ -64,6 +66,10 @@ def run() -> Iterator[Row]:
         f"{name} {each:.2f} of {results[name, 'plain'].cpu_s:.0f} s" for name, each in costs.items()
     )
     yield Row.at_most("privacy.lora_cost_vs_plain", max(costs.values()), "x", 3, how)
+    if "icd10" in _TASKS:
+        unlike = results["unlike", "shared"]
+        how = f"{_SKEW:.0%} of the patients by label; accuracy {unlike.value:.3f}"
+        yield Row.at_most("privacy.lora_honest_refused_share", unlike.refused_share, "", 0.05, how)
     if "sentiment" in _TASKS:
         shared, own = (results["rare", how].value for how in ("shared", "own"))
         how = f"the ratio is {shared:.2f}, and {own:.2f} with noise at every hospital"
@@ -77,6 +83,8 @@ def _measure(name: str) -> Mapping[tuple[str, str], _Result]:
     runs = [(name, how, rows) for how in ("shared", "plain", "own")]
     if name == "sentiment":
         runs += [("rare", how, _make_rare(rows)) for how in ("shared", "own")]
+    else:
+        runs.append(("unlike", "shared", _make_unlike(rows)))
     with keep_activations(make_scratch_folder() / "activations.sqlite", name):
         return {(task, how): _simulate(task, how, own) for task, how, own in runs}
 
@@ -116,7 +124,18 @@ def _simulate(name: str, noise: str, rows: Rows) -> _Result:
         models = trained.evaluate(test, num_generated=0, intervals=False).models
         value = models[FEDERATED]["accuracy"].value
     sys.stderr.write(f"{name}, {noise} noise: {value:.3f} after {cpu_s:.0f} CPU-seconds\n")
-    return _Result(value, cpu_s, tuple(trained.relaxed_rules))
+    refused = fmean(each != "accepted" for played in trained.rounds for each in played.proposals.values())
+    return _Result(value, cpu_s, tuple(trained.relaxed_rules), refused)
+
+
+def _make_unlike(rows: Rows) -> Rows:
+    """Order the training rows so that most patients are in the network that their label decides."""
+    draw = random.Random(0)
+
+    def choose_network(row: Mapping[str, str]) -> float:
+        return (ord(row["label"]) if draw.random() < _SKEW else draw.randrange(_NETWORKS)) % _NETWORKS
+
+    return sorted(rows[:_TRAINING], key=choose_network) + rows[_TRAINING:]
 
 
 def _make_rare(rows: Rows) -> Rows:

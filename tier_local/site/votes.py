@@ -90,9 +90,11 @@ def vote_with_noise(
         # A site that has not trained yet has counted nothing.
         shares = permit.mechanism.read_shares() or distinct[PARENT][LABEL_SHARES].clip(MIN_SHARE, 1).tolist()
         distinct = {name: move_shares(each, shares) for name, each in distinct.items()}
+    offsets_S = _derive_vote_offsets(permit, model, distinct[PARENT])
 
     def measure(indices: Sequence[int]) -> NDArray[np.float64]:
         examples = permit.mechanism.add_stored_offsets([heldout.examples[index] for index in indices])
+        examples = with_offsets(examples, offsets_S)
         found = learner.evaluate_per_example(distinct, examples, progress, separately=True)
         losses = {None: MAX_LOSS_NATS} | {name: clip_losses(each) for name, each in found.items()}
         return np.array([losses[PARENT] - losses[adapters.aliases[name]] for name in names])
@@ -100,6 +102,21 @@ def vote_with_noise(
     return NoisyVote(
         NoisyVoteReply(changes=LossChanges.release(spec.require_privacy(), names, patients, measure))
     )
+
+
+def _derive_vote_offsets(permit: TaskPermit, model: SiteModel, parent: Tensors) -> NDArray[np.float64] | None:
+    """Return the offsets from the mix that the parent's bias holds to the site's, for more than two labels.
+
+    An honest update leans towards its own network's labels. With the offsets, that changes the site's loss
+    only to second order.
+    """
+    spec, learner = permit.spec, model.learner
+    if not (learner and spec.training.start_at_label_counts and len(spec.data.labels or ()) > 2):
+        return None
+    shares = permit.mechanism.read_shares()
+    if shares is None or (logs_S := learner.read_label_prior(parent)) is None:
+        return None
+    return np.asarray(np.log(shares) - logs_S)
 
 
 def add_heldout_metric(

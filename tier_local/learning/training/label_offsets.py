@@ -1,7 +1,7 @@
 """Logit adjustment (arXiv:2007.07314), so that a site does not erase the labels that it lacks.
 
 If a task states a mix of labels, the shared model predicts for that. A site adds offsets to the logits, which
-turn that mix into its own. Otherwise the model learns the sites' mix, and only absent labels get an offset.
+turn that mix into its own. Otherwise the model learns the sites' mix, and trains without its absent labels.
 
 Shapes: B examples, S labels.
 """

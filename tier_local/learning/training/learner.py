@@ -245,10 +245,16 @@ class Learner:
 
     def fit_label_prior(self, adapter: Tensors, shares: Sequence[float]) -> Shift:
         """Return the shift to these frequencies of the labels. See `ModelLoader.fit_label_prior`."""
+        return self._kind.fit_label_prior(self.model, adapter, shares) if self._can_hold_prior else {}
+
+    def read_label_prior(self, adapter: Tensors) -> Sequence[float] | None:
+        """Return the logits of the mix that an adapter holds. See `ModelLoader.read_label_prior`."""
+        return self._kind.read_label_prior(self.model, adapter) if self._can_hold_prior else None
+
+    @property
+    def _can_hold_prior(self) -> bool:
         is_frozen = isinstance(self._spec.adapter, Lora) and self._spec.adapter.freeze_a
-        if self._spec.data.tags.generates_text and not is_frozen:
-            return {}
-        return self._kind.fit_label_prior(self.model, adapter, shares)
+        return is_frozen or not self._spec.data.tags.generates_text
 
     def evaluate_per_example(
         self,

@@ -228,14 +228,13 @@ class ModelLoader(ABC, Generic[ExampleT]):
         """
         if LABEL_SHARES in adapter:
             return {LABEL_SHARES: np.subtract(shares, adapter[LABEL_SHARES]).tolist()}
-        bias, logs_S = (
-            model.output_bias if model.calibrated_bias is None else model.calibrated_bias,
-            np.log(shares),
-        )
-        trained = (name for name, each in model.adapter.parameters.items() if each is bias)
-        return {
-            name: (logs_S - logs_S.mean()).tolist() for name in trained if adapter[name].shape == logs_S.shape
-        }
+        logs_S = np.log(shares)
+        return {name: (logs_S - logs_S.mean()).tolist() for name in _find_biases(model, adapter, len(shares))}
+
+    def read_label_prior(self, model: Any, adapter: Tensors) -> Sequence[float] | None:
+        """Return the logits that the weights of `fit_label_prior` alone give; None if there are none."""
+        names = _find_biases(model, adapter, len(self.data.labels or ()))
+        return list(map(float, adapter[names[0]])) if names else None
 
     def split_example(self, example: ExampleT) -> Sequence[ExampleT]:
         """Return the windows in which `TaskModel.backward` takes a long example; by default, itself."""
@@ -275,3 +274,10 @@ class ModelLoader(ABC, Generic[ExampleT]):
     def load_sharded_model(self, spec: TaskSpec, compute: ComputeOptions) -> ShardedModel[ExampleT]:
         """Load this rank's shard of the model. Raises `InvalidInputError` if it cannot be sharded."""
         raise InvalidInputError(f"a {spec.data.kind} model cannot be sharded")
+
+
+def _find_biases(model: TaskModel[Any], adapter: Tensors, labels: int) -> list[str]:
+    """Return the name of the trained bias that has one value for each label, if there is one."""
+    bias = model.output_bias if model.calibrated_bias is None else model.calibrated_bias
+    trained = (name for name, each in model.adapter.parameters.items() if each is bias)
+    return [name for name in trained if adapter[name].shape == (labels,)]

@@ -224,6 +224,11 @@ class RankWorker:
         assert self._learner is not None
         return self._learner.fit_label_prior(**arguments)
 
+    def read_label_prior(self, **arguments: Any) -> object:
+        """Run `Learner.read_label_prior`, which needs no examples."""
+        assert self._learner is not None
+        return self._learner.read_label_prior(**arguments)
+
     compute_gradient = partialmethod(_run, "compute_gradient")
     evaluate = partialmethod(_run, "evaluate")
     evaluate_per_example = partialmethod(_run, "evaluate_per_example")

@@ -173,6 +173,11 @@ class RemoteLearner:
         arguments = {"adapter": adapter, "shares": list(shares)}
         return dict(self._group.call("fit_label_prior", arguments, lambda: None)[0])
 
+    def read_label_prior(self, adapter: Tensors) -> Sequence[float] | None:
+        """Return the result of `Learner.read_label_prior`. Every worker computes it."""
+        logs = self._group.call("read_label_prior", {"adapter": adapter}, lambda: None)[0]
+        return None if logs is None else list(logs)
+
     def evaluate_per_example(
         self,
         adapters: Mapping[str, Tensors | None],

@@ -6,7 +6,7 @@ import pytest
 import collegium
 from contracts.task.label_shares import LABEL_SHARES
 from tests.integration.tier_local.privacy.test_precision import TABLE, make_study
-from tests.support.kind_data import make_table
+from tests.support.kind_data import make_table, write_rows
 from tests.support.local_policies import with_privacy
 from tests.support.simulated_network import TABLE as SMALL_TASK
 from tests.support.simulated_network import SimulatedNetwork
@@ -14,6 +14,7 @@ from tier_local.common.errors import InnerRoundError
 from tier_local.common.rules import Rule
 from tier_local.learning.training import label_offsets
 from tier_local.learning.training.label_prior import fit_offsets, move_shares
+from tier_local.privacy import loss_changes
 from tier_local.site.policy.egress import PrivacyEvent, read_rows, select_events
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
@@ -90,3 +91,36 @@ def test_no_vote_exceeds_the_budget(tmp_path):
         assert network.evaluate(same=network.initial).losses_nats["parent"] == 0
     with pytest.raises(InnerRoundError, match=Rule.PRIVACY_BUDGET.value):
         network.evaluate(same=network.initial)
+
+
+@pytest.mark.parametrize(
+    ("held", "proposed", "harm_nats"),
+    [
+        # A specialist overlooks a lean towards others' labels, which costs it 0.24 without the offsets.
+        ([0, 0, 0], [-0.3, 0.3, 0], 0.03),
+        # The mix that the parent has learnt is not counted twice, so flattening it is no gain.
+        (np.log([8, 1, 1]), [0, 0, 0], 0.46),
+    ],
+)
+def test_a_vote_on_many_labels_uses_the_voters_mix(tmp_path, monkeypatch, held, proposed, harm_nats):
+    for module in (label_offsets, loss_changes):
+        monkeypatch.setattr(module, "sample_gaussian", lambda count, _: np.zeros(count))
+    noises = {"label_noise_multiplier": 6.0, "noise_multiplier": 2.0, "vote_noise_multiplier": 3.0}
+    draft = with_privacy(SMALL_TASK, max_votes=2, vote_clip_nats=1.5, **noises)
+    draft = draft | {"data": draft["data"] | {"labels": ["a", "b", "c"]}}
+    rows = [row | {"label": "aaaaaaaabc"[at % 10]} for at, row in enumerate(make_table(800))]
+    training = {"site_weights": "examples", "start_at_label_counts": True}
+    network = SimulatedNetwork(tmp_path, [rows[:400]], draft, steps=1, **training)
+    heldout = [{"fields": row | {"age": row["age"] + 0.01}} for row in rows[400:]]
+    write_rows(network.hospitals["hospital-1"].folder / "records/heldout.jsonl", heldout)
+    network.permit()
+    zeros = {name: 0 * each for name, each in network.train().items()}
+
+    def write(name, bias):
+        chunks = network.spec.manifest.iter_chunks(zeros | {"mlp.0.bias": np.float32(bias)})
+        (file := tmp_path / name).write_bytes(b"".join(chunks))
+        return file
+
+    network.initial = write("parent", held)
+    found = network.evaluate(2, proposal=write("proposal", proposed))
+    assert found.losses_nats["proposal"] == pytest.approx(harm_nats, abs=0.05)

@@ -66,6 +66,11 @@ def test_the_initial_adapter_favors_no_label_until_a_site_shifts_it(task: colleg
         for each in (initial, shifted)
     ]
     assert found == pytest.approx([0.5, RARE_SHARE], rel=0.35)
+    trained = {
+        name: each + (np.arange(each.shape[1]) > 0) * ("lora_B" in name) for name, each in shifted.items()
+    }
+    held = learner.read_label_prior({name: np.float32(each) for name, each in trained.items()})
+    assert np.exp(held[1]) == pytest.approx(RARE_SHARE, rel=0.35)
 
 
 @pytest.mark.parametrize("micro_batch_size", [1, 4])

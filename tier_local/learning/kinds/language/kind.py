@@ -26,6 +26,7 @@ from contracts.task.data import (
     list_metrics,
 )
 from contracts.task.defaults import DraftSettings
+from contracts.task.label_shares import LORA_B
 from contracts.task.training import BUILTIN_TRAINER
 from contracts.validation.statistics import SUPPORTED_NUMBERS
 from tier_local.common.compute import ComputeOptions
@@ -251,11 +252,23 @@ class CausalLm(TaskKind[Example]):
 
     def fit_label_prior(self, model: CausalLmModel, adapter: Tensors, shares: Sequence[float]) -> Shift:
         """Fit the first column of the last B to random texts. A must have been fitted, and be frozen."""
+        return public_init.fit_shift(model, adapter, self._generate_shift_examples(), shares)
+
+    def read_label_prior(self, model: CausalLmModel, adapter: Tensors) -> Sequence[float]:
+        """Classify those random texts with only the first column of each B."""
+        columns = {
+            name: each * (np.arange(each.shape[1]) == 0)
+            for name, each in adapter.items()
+            if name.endswith(LORA_B)
+        }
+        logs_BS = model.classify({**adapter, **columns}, self._generate_shift_examples(), lambda *_: None)
+        return list(map(float, logs_BS.mean(axis=0)))
+
+    def _generate_shift_examples(self) -> list[Example]:
         records = public_init.generate_random_records(
             self.tokenizer, self.data, public_init.SHIFT_TEXTS // 2, 0
         )
-        examples = list(map(self.encoder.encode_untruncated, records))
-        return public_init.fit_shift(model, adapter, examples, shares)
+        return list(map(self.encoder.encode_untruncated, records))
 
     def export(self, spec: TaskSpec, tensors: Tensors, options: ExportOptions, folder: Path) -> None:
         """Write a PEFT adapter or a merged Transformers model, with the chat template used in training."""
