@@ -224,7 +224,7 @@ SUITES: Mapping[str, Sequence[Batch]] = {
         ),
         Batch(
             ("deploy/test_running_upgrade.py",),
-            12,
+            13,
             ("contracts/versions.py", "tests/formats/states"),
             processes=1,
         ),

@@ -108,13 +108,14 @@ def _derive_vote_offsets(permit: TaskPermit, model: SiteModel, parent: Tensors) 
     """Return the offsets from the mix that the parent's bias holds to the site's, for more than two labels.
 
     An honest update leans towards its own network's labels. With the offsets, that changes the site's loss
-    only to second order.
+    only to second order. The initial adapter holds no mix yet, and a step towards one must count as a gain.
     """
     spec, learner = permit.spec, model.learner
     if not (learner and spec.training.start_at_label_counts and len(spec.data.labels or ()) > 2):
         return None
     shares = permit.mechanism.read_shares()
-    if shares is None or (logs_S := learner.read_label_prior(parent)) is None:
+    is_untrained = permit.request.job.parent_digest == spec.initial_adapter_digest
+    if is_untrained or shares is None or (logs_S := learner.read_label_prior(parent)) is None:
         return None
     return np.asarray(np.log(shares) - logs_S)
 

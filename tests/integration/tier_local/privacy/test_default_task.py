@@ -98,6 +98,8 @@ def test_no_vote_exceeds_the_budget(tmp_path):
     [
         # A specialist overlooks a lean towards others' labels, which costs it 0.24 without the offsets.
         ([0, 0, 0], [-0.3, 0.3, 0], 0.03),
+        # The initial adapter gets no offsets.
+        (None, np.log([8, 1, 1]), -0.46),
         # The mix that the parent has learnt is not counted twice, so flattening it is no gain.
         (np.log([8, 1, 1]), [0, 0, 0], 0.46),
     ],
@@ -121,6 +123,7 @@ def test_a_vote_on_many_labels_uses_the_voters_mix(tmp_path, monkeypatch, held, 
         (file := tmp_path / name).write_bytes(b"".join(chunks))
         return file
 
-    network.initial = write("parent", held)
+    if held is not None:
+        network.initial = write("parent", np.add(held, 1))
     found = network.evaluate(2, proposal=write("proposal", proposed))
     assert found.losses_nats["proposal"] == pytest.approx(harm_nats, abs=0.05)
