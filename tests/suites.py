@@ -223,12 +223,6 @@ SUITES: Mapping[str, Sequence[Batch]] = {
             prerequisites=("var/tools/.containers",),
         ),
         Batch(
-            ("deploy/test_running_upgrade.py",),
-            13,
-            ("contracts/versions.py", "tests/formats/states"),
-            processes=1,
-        ),
-        Batch(
             ("deploy/test_networks.py", "deploy/test_pilot.py", "deploy"),
             20,
             ("deploy/hub", "deploy/node", "deploy/proxy", "deploy/install.sh", "collegium/common/machine"),
@@ -237,12 +231,15 @@ SUITES: Mapping[str, Sequence[Batch]] = {
     "release": [
         Batch(("bench",), 12, ("contracts/aggregation", "contracts/adapter"), shares_fixtures=False),
         Batch(("soak",), 10, ("tier_global/daemon", "orchestrator/worker")),
+        Batch(("upgrade",), 13, processes=1),
     ],
 }
 BATCHES = {f"{name}/{number}": batch for name, own in SUITES.items() for number, batch in enumerate(own, 1)}
 
 ALWAYS = ("core", "services")
 """The suites of every CI run."""
+BEFORE_RELEASE = "release/3"
+"""The batch for which CI's week has no room."""
 
 
 def plan_week(batches: Mapping[str, Batch]) -> list[list[str]]:
@@ -261,7 +258,7 @@ def plan_week(batches: Mapping[str, Batch]) -> list[list[str]]:
     return days[::-1]
 
 
-WEEKLY = {name: batch for name, batch in BATCHES.items() if not name.startswith(ALWAYS)}
+WEEKLY = {name: batch for name, batch in BATCHES.items() if not name.startswith((*ALWAYS, BEFORE_RELEASE))}
 
 
 def find_batch(file: PurePath, markers: Set[str]) -> str | None:

@@ -14,6 +14,7 @@ from tests import suites
 from tests.suites import (
     ALWAYS,
     BATCHES,
+    BEFORE_RELEASE,
     SUITES,
     WEEKLY,
     find_affected_batches,
@@ -58,7 +59,7 @@ def test_ci_runs_every_batch_once_a_week_and_plans_less_than_an_hour() -> None:
     assert ("core", daily) == ("core", for_changes) == ALWAYS
     always, week = parse_suites(",".join(ALWAYS)), plan_week(WEEKLY)
     assert len(week) == 7
-    assert sorted(chain(always, *week)) == sorted(BATCHES)
+    assert sorted(chain(always, *week, parse_suites(BEFORE_RELEASE))) == sorted(BATCHES)
     assert max(sum(BATCHES[name].minutes for name in always + day) for day in week) + SETUP_MINUTES < 60
 
 
