@@ -254,8 +254,11 @@ class CausalLm(TaskKind[Example]):
         """Fit the first column of the last B to random texts. A must have been fitted, and be frozen."""
         return public_init.fit_shift(model, adapter, self._generate_shift_examples(), shares)
 
-    def read_label_prior(self, model: CausalLmModel, adapter: Tensors) -> Sequence[float]:
+    def read_label_prior(self, model: CausalLmModel, adapter: Tensors) -> Sequence[float] | None:
         """Classify those random texts with only the first column of each B."""
+        # The other columns learn a label's later tokens.
+        if any(len(each) > 1 for each in self.encoder.label_token_ids):
+            return None
         columns = {
             name: each * (np.arange(each.shape[1]) == 0)
             for name, each in adapter.items()
