@@ -332,15 +332,17 @@ def main() -> int:
     # A shell's background job ignores Ctrl-C, and so would the processes that tests interrupt.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     options, lines, has_failed = parser.parse_args(), [], False
-    deadline_s = time.monotonic() + 60 * options.minutes
+    deadline_s, slowness = time.monotonic() + 60 * options.minutes, 1.0
     for name in dict.fromkeys([*options.suites, *options.also]):
         start_s = time.monotonic()
-        if name not in options.suites and start_s + 60 * BATCHES[name].minutes > deadline_s:
+        if name not in options.suites and start_s + 60 * slowness * BATCHES[name].minutes > deadline_s:
             lines.append(f"{name:14} NOT RUN for lack of time; run `make test SUITE={name}`")
             continue
         has_passed = run_batch(name, options.pytest_arguments)
         has_failed |= not has_passed
         outcome, minutes = "passed" if has_passed else "FAILED", (time.monotonic() - start_s) / 60
+        # A machine that was slower than planned will be so again.
+        slowness = max(slowness, minutes / BATCHES[name].minutes)
         lines.append(f"{name:14} {outcome} in {minutes:.1f} min (planned: {BATCHES[name].minutes})")
     sys.stdout.writelines(f"{line}\n" for line in lines)
     return int(has_failed)

@@ -7,6 +7,7 @@ import subprocess
 import time
 from itertools import chain
 from pathlib import Path, PurePath
+from types import SimpleNamespace
 
 import pytest
 
@@ -97,6 +98,16 @@ def test_time_limits_only_the_added_batches(
     monkeypatch.setattr(suites, "run_batch", lambda name, _: started.append(name) or name == "gpu/1")
     monkeypatch.setattr("sys.argv", ["suites", "--also=gpu,training/1", f"--minutes={minutes}", "gpu"])
     assert (suites.main(), started) == (int("training/1" in ran), ran)
+
+
+@pytest.mark.parametrize(("slowness", "ran"), [(1, ["gpu/1", "training/1"]), (2, ["gpu/1"])])
+def test_a_slow_machine_adds_fewer_batches(monkeypatch, slowness, ran):
+    started, minutes = [], 2 * BATCHES["gpu/1"].minutes + BATCHES["training/1"].minutes + 1
+    clock = SimpleNamespace(monotonic=lambda: sum(60 * slowness * BATCHES[name].minutes for name in started))
+    monkeypatch.setattr(suites, "time", clock)
+    monkeypatch.setattr(suites, "run_batch", lambda name, _: started.append(name) or True)
+    monkeypatch.setattr("sys.argv", ["suites", "--also=training/1", f"--minutes={minutes}", "gpu"])
+    assert (suites.main(), started) == (0, ran)
 
 
 def test_the_contributing_guide_lists_the_suites() -> None:
