@@ -62,7 +62,13 @@ _INVITE_POLL_S = 2.0
 _MAX_LIST_AGE_S = 60
 
 NodeProblem = Literal[
-    "too_few_hospitals", "server_unreachable", "not_running", "disk_full", "chain_rewritten"
+    "too_few_hospitals",
+    "server_unreachable",
+    "not_running",
+    "disk_full",
+    "chain_rewritten",
+    "chain_unreachable",
+    "hub_unreachable",
 ]
 
 
@@ -135,11 +141,11 @@ class NodeInstallation:
     def read_overview(self) -> NodeOverview:
         """Ask the network's server which hospitals are connected. Contacts neither hub nor chain."""
         network = Network.read(self.config.file)
-        problems: list[NodeProblem] = [] if is_running(self.config) else ["not_running"]
+        problems: list[NodeProblem] = self._list_unreachable() if is_running(self.config) else ["not_running"]
         if is_disk_full(filter(None, (self.config.state_folder, self.config.server_kit))):
             problems.append("disk_full")
         if any(each.is_lost for each in list_checkpoints(self.config)):
-            problems.append("chain_rewritten")
+            problems = [*(each for each in problems if each != "chain_unreachable"), "chain_rewritten"]
         certificate = greeting = expires_unix_s = ca_fingerprint = None
         keys: dict[str, str] = {}
         # Simulated hospitals run in the node's own processes.
@@ -357,6 +363,13 @@ class NodeInstallation:
             raise MachineStateError(error.detail, "not_validated") from error
         spec = download_spec(self.config, task, sign_in())
         return Validation.combine({Network.read(self.config.file).name: report}, spec)
+
+    def _list_unreachable(self) -> list[NodeProblem]:
+        """Return what the running node last failed to reach for its open tasks."""
+        tasks = TaskList.read(self.config.state_folder).tasks
+        down = {wait.party for each in tasks for wait in each.own_waits if wait.cause == "not_connected"}
+        problems: dict[str, NodeProblem] = {"chain": "chain_unreachable", "hub": "hub_unreachable"}
+        return [problem for party, problem in problems.items() if party in down]
 
     def _find_outage(self, found: TaskList, default_unix_s: int = 0) -> Wait | None:
         """Return the wait for this node if it has stopped updating its list of tasks."""

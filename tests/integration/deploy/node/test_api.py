@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from collegium.common.system.api_settings import ApiSettings
-from contracts.api.lifecycle import Offer, Wait
+from contracts.api.lifecycle import Offer, Party, Wait, WaitCause
 from deploy.node.api import API
 from deploy.node.units import render_node_units
 from tests.support.node_settings import set_settings
@@ -58,6 +58,34 @@ def test_a_life_cycle_needs_no_chain(file: Path) -> None:
 
     assert (shown["state"], shown["round"], shown["waits"]) == ("in_round", 3, [wait.model_dump()])
     assert client.get("/v1/tasks/2/lifecycle").status_code == 404
+
+
+@pytest.mark.parametrize(
+    ("party", "cause", "expected"),
+    [
+        ("chain", "not_connected", {"chain_unreachable"}),
+        ("hub", "not_connected", {"hub_unreachable"}),
+        ("hub", "failed", set()),
+        ("hospital", "not_connected", set()),
+    ],
+)
+def test_a_running_node_is_not_ready_without_its_chain_or_hub(
+    tmp_path: Path, party: Party, cause: WaitCause, expected: set[str]
+) -> None:
+    network = {"name": "aurora", "sites": [{"name": "north", "data_folder": "north"}], "model_cache": "m"}
+    config = NodeConfig.load(set_settings(tmp_path / "node.toml", **CONFIG, network=network))
+    config.state_folder.mkdir(exist_ok=True)
+    waits = (Wait(party=party, cause=cause, since_unix_s=1),)
+    offer = Offer(spec_digest="0x" + "a" * 64, task=1)
+    tracked = TrackedTask(offer=offer, decision="ready", since_unix_s=1, own_waits=waits)
+    TaskList(tasks=[tracked], updated_unix_s=int(time.time())).write(config.state_folder)
+    client = open_client(API, config.file)
+
+    with single_instance_lock(config):
+        response = client.get("/readyz")
+
+    assert (response.status_code, set(response.json()["problems"])) == (503 if expected else 200, expected)
+    assert client.get("/readyz").json()["problems"] == ["not_running"]
 
 
 def test_last_hospital_stays_listed_but_loses_its_key(file: Path) -> None:
