@@ -45,7 +45,8 @@ def run_frozen_verifier(archive: Path, arguments: Sequence[str]) -> int:
     Raises:
         VerificationError: It crashed or was killed.
     """
-    code = subprocess.run([sys.executable, archive, *arguments], check=False).returncode
+    # An argument may name a descriptor that the shell has opened, as for `--signers <(…)`.
+    code = subprocess.run([sys.executable, archive, *arguments], check=False, close_fds=False).returncode
     if code not in _OWN_EXIT_CODES:
         raise VerificationError(f"the verifier in {archive} failed with exit code {code}")
     return code

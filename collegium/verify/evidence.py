@@ -34,7 +34,7 @@ from contracts.audit import evidence
 from contracts.audit.hash_chain import describe_rows
 from contracts.audit.integrity import AnchoredEpoch, check_log, recorded_gaps
 from contracts.audit.log import AuditRow, InvalidAuditRowError, read_rows
-from contracts.protocol.deployment import Deployment
+from contracts.protocol.deployment import Deployment, find_earlier_version
 from contracts.sanitize import describe_validation_error, sanitize_excerpt
 
 MAX_READ_BYTES = 64 << 20
@@ -58,9 +58,15 @@ class Bundle:
         with _translate_zip_errors():
             self._zip = zipfile.ZipFile(file)
         _check_entries(self._zip.infolist(), file.seek(0, os.SEEK_END))
+        deployment = self._small(evidence.DEPLOYMENT)
+        if version := find_earlier_version(deployment):
+            raise VerificationInputError(
+                f"the bundle is for the earlier contracts of version {version}: run `collegium verify` with "
+                "your own deployment file of that time as --deployment"
+            )
         try:
             self.index = evidence.Index.model_validate_json(self._small(evidence.INDEX))
-            self.deployment = Deployment.model_validate_json(self._small(evidence.DEPLOYMENT))
+            self.deployment = Deployment.model_validate_json(deployment)
         except ValidationError as error:
             raise VerificationInputError(
                 f"the bundle's index or deployment is invalid: {describe_validation_error(error)}"

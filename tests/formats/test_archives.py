@@ -158,6 +158,16 @@ def test_a_changed_bundle_of_the_first_release_is_wrong(name, old, new, suspect,
 def test_a_bundle_does_not_choose_its_verifier(trusted, other):
     code, result = verify(trusted, bundle=ARCHIVES / other / "bundle.zip")
     assert (code, result["error"]["code"]) == (2, "no_verdict")
+    assert other != "0.2.0" or "--deployment" in result["error"]["message"]
+
+
+def test_a_frozen_verifier_reads_a_pipe_from_the_shell() -> None:
+    script = '"$0" -m collegium.verify "$@" --signers <(cat signers.txt)'
+    options = ["--task=1", "--offline", "--bundle=bundle.zip", "--deployment=deployment.json"]
+    done = subprocess.run(
+        ["bash", "-c", script, sys.executable, *options], cwd=FIRST, timeout=120, check=False
+    )
+    assert done.returncode == 3
 
 
 def test_a_frozen_verifier_that_cannot_start_finds_no_wrong_fact(tmp_path, monkeypatch):
