@@ -40,7 +40,16 @@ def build(seed: int, folder: Path, network_names: Sequence[str], hospitals_per_n
             _write(site / "train.jsonl", [_record(generator, favourite) for _ in range(_TRAIN_RECORDS)])
             # Balanced, so that voters score every label.
             _write(site / "heldout.jsonl", _balanced(generator, _HELDOUT_RECORDS))
-    _write(folder / "test.jsonl", test := _balanced(generator, _TEST_RECORDS))
+    # A hospital does not test on a record that it also trains or votes on.
+    taken = [
+        json.loads(line) for file in folder.glob("*/*/*.jsonl") for line in file.read_text().splitlines()
+    ]
+    test: list[dict[str, str]] = []
+    for record in _balanced(generator, _TEST_RECORDS):
+        while record in taken or record in test:
+            record = _record(generator, record["label"], share=1.0)
+        test.append(record)
+    _write(folder / "test.jsonl", test)
     for at, site in enumerate(sites := sorted(folder.glob("*/*/"))):
         _write(site / "test.jsonl", test[at :: len(sites)])
 

@@ -1,8 +1,9 @@
 """The only code that reads a hospital's registered records. All other code reaches it through a permit."""
 
-from collections.abc import Callable, Iterator, Sequence, Set
+from collections.abc import Callable, Iterable, Iterator, Sequence, Set
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from itertools import chain
 from pathlib import Path
 from typing import Literal
 
@@ -273,16 +274,19 @@ class RecordStore:
         if self._validates_only():
             everything = read("train") + read("evaluate") + read("test")
             return Selection(test=self.without_used(everything, ()), is_external=True)
-        return Selection(test=self.without_used(read("test"), read("evaluate").records))
+        # The ledger has the training records only if the network was drawn to propose.
+        file = self._get_file("train")
+        training = read_records_lazily(file) if file.exists() else ()
+        return Selection(test=self.without_used(read("test"), chain(training, read("evaluate").records)))
 
-    def without_used(self, test: SiteDataset, others: Sequence[Record]) -> SiteDataset:
+    def without_used(self, test: SiteDataset, others: Iterable[Record]) -> SiteDataset:
         """Leave out the test patients who are among `others`, or trained or voted in an earlier export."""
         known = {each.owner for each in others}
         with consent.open_ledger(self._site.state_folder) as ledger:
             pairs = zip(test.records, ledger.mark_used(self._scope.spec.digest, test.records), strict=True)
         is_new = [not is_used and each.owner not in known for each, is_used in pairs]
         if used := is_new.count(False):
-            self._site.log_locally(f"left out {used} test records whose patients trained or voted")
+            self._site.log_locally(f"left out {used} test records whose patients also train or vote")
         return replace(test.filter(is_new), too_long=test.too_long)
 
     def log_use(self, records: Sequence[Record]) -> None:

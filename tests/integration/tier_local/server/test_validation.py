@@ -85,6 +85,19 @@ def test_patients_who_trained_are_never_tested(table: DraftedTask, tmp_path: Pat
     assert count_tested(site, table) == before
 
 
+def test_the_same_patients_are_tested_whether_or_not_the_hospital_was_drawn_to_train(
+    table: DraftedTask, tmp_path: Path
+) -> None:
+    (site := Site(tmp_path)).join(table)
+    own = len((file := tmp_path / "records/test.jsonl").read_text().splitlines())
+    with file.open("a") as opened:
+        opened.write(file.with_name("train.jsonl").read_text().splitlines(keepends=True)[0])
+    site.run("waive", "default", "--yes")
+    before = count_tested(site, table)
+    decode_success(site.request(table, "train"))
+    assert (before, count_tested(site, table)) == (own, own)
+
+
 def test_the_cohort_accounts_for_every_row(table: DraftedTask, tmp_path: Path) -> None:
     unlabelled = [row | {"label": None} for row in 2 * make_table(10, seed=1) + ROWS[:5]]
     (site := Site(tmp_path)).join(table, rows=ROWS + unlabelled)
