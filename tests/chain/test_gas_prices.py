@@ -7,8 +7,9 @@ from collegium.common.chain.provider_check import check_provider
 from collegium.common.chain.safe_web3 import reprice_transaction
 from collegium.common.chain.sender import TransactionSender
 from collegium.common.chain.transactions import CallData, Fees
-from deploy.hub.chain import estimate_deployment_gas
-from deploy.hub.expiry_checks import ROUND_GAS, estimate_round_gas
+from collegium.common.cli.output import CommandError
+from deploy.hub.chain import _wait_for_gas, estimate_deployment_gas
+from deploy.hub.expiry_checks import ROUND_GAS, estimate_round_gas, gas_price_wei
 from tests.chain.anvil import RICH_KEYS
 from tests.chain.provider import tampering_proxy
 
@@ -75,3 +76,10 @@ def test_estimates_follow_a_higher_cost_of_state(anvil):
     with tampering_proxy(anvil.rpc_url, charge_1530_per_byte) as url:
         assert estimate_deployment_gas(Rpc(url)) == pytest.approx(135_000_000, rel=0.15)
         assert estimate_round_gas(Rpc(url)) == pytest.approx(2.6 * ROUND_GAS, rel=0.1)
+        # `hub init` would accept this balance at today's cost of state.
+        relayer = "0x" + "37" * 20
+        anvil.rpc("anvil_setBalance", relayer, hex(135_000_000 * gas_price_wei(Rpc(url))))
+        _wait_for_gas(Rpc(anvil.rpc_url), relayer, 0)
+        with pytest.raises(CommandError) as refusal:
+            _wait_for_gas(Rpc(url), relayer, 0)
+    assert refusal.value.code == "no_gas"
