@@ -17,15 +17,30 @@ x-hospital: &hospital
   tmpfs: ["/tmp:exec"]
 
 services:
-  # The signer and the SuperNode. They get neither the server's key nor the CA's.
-  node:
+  # Holds the node's signing key. It gets neither the server's key nor the CA's.
+  signer:
     <<: *node
-    command: [node, start, --only, signer, --only, supernode]
+    command: [node, start, --only, signer]
     restart: always
     volumes:
       - ./node:/node
       - ./node/node.toml:/node/node.toml:ro
       # An empty volume hides the API's tokens.
+      - /node/api
+      - ./federation/admin:/node/federation/admin
+
+  # The SuperNode, which handles the hub's messages. It gets its signatures through ./node/signer/socket.
+  node:
+    <<: *node
+    command: [node, start, --only, supernode]
+    restart: always
+    depends_on: [signer]
+    volumes:
+      - ./node:/node
+      - ./node/node.toml:/node/node.toml:ro
+      # These hide the first signing key, the rotated ones and the API's tokens.
+      - /dev/null:/node/node.key:ro
+      - /node/signing-keys
       - /node/api
       - ./federation/admin:/node/federation/admin
 

@@ -1,7 +1,9 @@
 """Backup and upgrade of a node's installation. Each step runs as the user who owns the files."""
 
 import math
+import os
 import shutil
+from contextlib import suppress
 from pathlib import Path
 
 from collegium.common.cli.output import print_status
@@ -9,6 +11,7 @@ from collegium.common.machine.backup_archive import BackupOutput, open_backup, r
 from collegium.common.machine.commands import DECISIONS_FOLDER, chown_subfolder, run_as_owner
 from collegium.common.machine.errors import MachineStateError
 from collegium.common.machine.maintenance import InstallationMaintenance, add_operator_files
+from collegium.common.system.files import sync_folder
 from collegium.common.system.privileges import find_owner
 from collegium.common.system.settings_file import update_setting
 from contracts.protocol.deployment import find_earlier_version
@@ -132,7 +135,22 @@ def _upgrade_node(config: NodeConfig) -> tuple[str | None, int | None]:
     ):
         _retire_contracts(config, config.file.with_name(f"contracts-{version}"))
     _archive_earlier_models(config)
+    _move_rotated_keys(config)
     return read_server_address(network)
+
+
+def _move_rotated_keys(config: NodeConfig) -> None:
+    """Move the keys that releases up to 0.3.0 rotated into the folder that is hidden from the SuperNode."""
+    home = config.file.parent
+    (folder := home / ROTATED_KEYS_FOLDER).mkdir(mode=0o700, exist_ok=True)
+    for file in home.glob("signer-0x*.key"):
+        # The old name goes last, so that `key_file` exists wherever an upgrade is interrupted.
+        with suppress(FileExistsError):
+            os.link(file, folder / file.name)
+        sync_folder(folder)
+        if file == config.key_file:
+            update_setting(config.file, "key_file", f"{ROTATED_KEYS_FOLDER}/{file.name}")
+        file.unlink()
 
 
 def _archive_earlier_models(config: NodeConfig) -> None:

@@ -281,6 +281,8 @@ def _make_files(folder: Path, invite: Invite, options: NodeOptions, owner: Signi
             raise bad_input("the invite's CA certificate is invalid: ask for a new invite") from error
     endpoint = Endpoint(options.rpc_url, transport=transport)
     describe_council(JsonRpcChainView(endpoint, invite.deployment), invite.deployment)
+    # A container engine would create this mount point for root, and no key could be rotated.
+    (folder / ROTATED_KEYS_FOLDER).mkdir(mode=0o700, exist_ok=True)
     key_file = folder / KEY_FILE
     key = read_key(key_file) if key_file.exists() else create_key(key_file)
     if (flower_key := settings["flower_key_file"]) and not (folder / flower_key).exists():

@@ -132,7 +132,7 @@ def _run_with_supernode(config: NodeConfig, commands: dict[str, list[str]]) -> i
     }
     threading.Thread(target=_clean_up_forever, args=(config,), name="clean-up", daemon=True).start()
     try:
-        return supervise_node(commands | build_supernode_commands(config), environment)
+        return supervise_node(commands | build_supernode_commands(config, scratch_folder), environment)
     finally:
         shutil.rmtree(scratch_folder, ignore_errors=True)
 

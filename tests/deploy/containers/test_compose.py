@@ -159,11 +159,11 @@ def test_both_apis_are_ready_on_the_hosts_loopback(site: Site, networks: list[Ne
 
 
 def test_each_part_of_a_network_has_only_its_own_secrets(networks: list[Network]) -> None:
-    aurora, services = networks[0], ("node", "server", "hospital")
+    aurora, services = networks[0], ("signer", "node", "server", "hospital")
     (ca_key,) = (aurora.shell.folder / "federation" / "ca").rglob("*.key")
     expected = {
-        "node/node.key": {"node"},
-        "node/node.toml": {"node"},
+        "node/node.key": {"signer"},
+        "node/node.toml": {"signer", "node"},
         "federation/server/startup/server.key": {"server"},
         "hospital/kit/startup/client.key": {"hospital"},
         str(ca_key): set(),
@@ -179,6 +179,20 @@ def test_each_part_of_a_network_has_only_its_own_secrets(networks: list[Network]
         assert (
             "Read-only" in aurora.shell.attempt(f"podman exec {aurora.container('hospital')} touch {path}")[1]
         )
+
+
+def test_a_rotated_key_reaches_only_the_signer_also_after_an_upgrade(networks: list[Network]) -> None:
+    aurora = networks[0]
+    containers = [aurora.container(each) for each in ("signer", "node", "server")]
+    aurora.shell.run("collegium node rotate")
+    (key,) = (aurora.shell.folder / "node" / "signing-keys").iterdir()
+    secrets, expected = {"key": key.read_bytes()}, {"key": {aurora.container("signer")}}
+    assert find_secret_readers(aurora.shell, containers, secrets) == expected
+    aurora.shell.run(PAGE["node upgrade"])
+    settle_bridges(aurora.shell)
+    assert find_secret_readers(aurora.shell, containers, secrets) == expected
+    connected = "ok     hospitals: all are connected"
+    until(lambda: connected in aurora.shell.attempt(PAGE["node doctor"])[1], "the hospital")
 
 
 def test_round_becomes_final_and_its_adapter_can_be_fetched(

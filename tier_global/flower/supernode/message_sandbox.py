@@ -1,11 +1,12 @@
-"""The sandbox profile of a process that handles a message from the hub, and of its inner job.
+"""The sandbox profiles of the SuperNode, and of a process that handles one of the hub's messages.
 
-The signing key is readable only if no separate signer holds it. The ``network`` table of ``node.toml``
-belongs to the inner tier; it is scanned here only for the paths that the inner job needs.
+The latter can read the signing key only if no separate signer holds it. The ``network`` table of
+``node.toml`` belongs to the inner tier; it is scanned here only for the paths that the inner job needs.
 """
 
 import hashlib
 import shutil
+import ssl
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -43,6 +44,21 @@ def build_node_sandbox(config: NodeConfig, scratch_folder: Path) -> Sandbox:
         unix_sockets=True,
         gpus=True,
     )
+
+
+def build_supernode_sandbox(config: NodeConfig, scratch_folder: Path) -> Sandbox:
+    """Build the sandbox profile of Flower's client daemon, which parses all that the hub sends.
+
+    It can reach neither the signing keys nor the signer's socket, wherever the node runs.
+
+    Args:
+        config: The node's settings.
+        scratch_folder: The folder for temporary files, from ``make_scratch_folder``.
+    """
+    # SSL_CERT_FILE may name a file outside of the system's folders.
+    files = (config.hub_ca_file, config.flower_key_file, ssl.get_default_verify_paths().cafile)
+    read = tuple(Path(file) for file in files if file is not None)
+    return Sandbox(read=read, write=(config.state_folder, scratch_folder))
 
 
 def make_scratch_folder(config: NodeConfig) -> Path:

@@ -14,6 +14,7 @@ import socket
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from pathlib import Path
 
 import httpx
 
@@ -22,6 +23,7 @@ from collegium.common.http.proxies import PORTS
 from collegium.common.system.files import atomic_write, try_instance_lock, try_lock, write_private
 from collegium.common.system.supervisor import Program, RestartPolicy, supervise
 from tier_global.errors import SetupError
+from tier_global.flower.supernode.message_sandbox import build_supernode_sandbox
 from tier_global.node.config import NodeConfig
 
 _STOP_GRACE_S = 8.0
@@ -58,7 +60,7 @@ def supervise_node(commands: Mapping[str, Sequence[str]], environment: Mapping[s
     return supervise(programs, RestartPolicy(fatal_exit_codes=[ExitCode.BAD_INPUT]))
 
 
-def build_supernode_commands(config: NodeConfig) -> dict[str, list[str]]:
+def build_supernode_commands(config: NodeConfig, scratch_folder: Path) -> dict[str, list[str]]:
     """Return the command lines of Flower's client daemon (SuperNode) and the node's message handler, by name.
 
     Also writes a new random secret to the state folder, with which the handler authenticates to the daemon.
@@ -69,14 +71,15 @@ def build_supernode_commands(config: NodeConfig) -> dict[str, list[str]]:
     host = f"[{link.host}]" if ":" in link.host else link.host
     # -P keeps the operator's working directory off the import path.
     module = (sys.executable, "-P", "-m")
+    daemon = [
+        *(*module, "tier_global.flower.supernode.daemon", str(os.getpid())),
+        str(config.state_folder / "flower-node-id"),
+        *("--superlink", f"{host}:{link.port or PORTS[link.scheme]}", *_link_options(config)),
+        *("--host", _HOST, "--port", str(port)),
+        *("--isolation", "process", "--superexec-auth-secret-file", str(secret_file)),
+    ]
     return {
-        _DAEMON: [
-            *(*module, "tier_global.flower.supernode.daemon", str(os.getpid())),
-            str(config.state_folder / "flower-node-id"),
-            *("--superlink", f"{host}:{link.port or PORTS[link.scheme]}", *_link_options(config)),
-            *("--host", _HOST, "--port", str(port)),
-            *("--isolation", "process", "--superexec-auth-secret-file", str(secret_file)),
-        ],
+        _DAEMON: build_supernode_sandbox(config, scratch_folder).command(daemon),
         _MESSAGE_HANDLER: [
             *(*module, "tier_global.flower.supernode.message_process", "--parent", str(os.getpid())),
             *("--runtime-api", f"{_HOST}:{port}", "--secret-file", str(secret_file)),

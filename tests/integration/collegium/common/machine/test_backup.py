@@ -29,6 +29,7 @@ from tests.support.node_settings import set_settings, write_hospital_settings
 from tests.unit.tier_global.node.test_node_files import CONFIG
 from tier_global.flower.bundle import installed_bundle
 from tier_global.flower.supernode.supervisor import needs_restart, single_instance_lock
+from tier_global.keys import create_key, read_key
 from tier_global.node.config import NodeConfig
 from tier_global.node.factory import open_node_database
 from tier_global.rounds.stages import Stage
@@ -279,6 +280,16 @@ def test_restored_node_has_its_keys_and_what_it_wrote_while_running(node: Path, 
         hospital / "hospital.toml", ca_fingerprint=provision.read_ca_fingerprint(node / "ca")
     )
     certify_local_hospital(new / "node.toml", site_file)
+
+
+def test_an_upgrade_moves_the_keys_that_an_earlier_release_rotated(node: Path) -> None:
+    keys = {name: create_key(node / name).address for name in ("signer-0xA.key", "signer-0xB.key")}
+    set_settings(node / "node.toml", key_file="signer-0xB.key")
+    for _ in range(2):
+        run("node", "upgrade", "--config", node)
+        assert NodeConfig.load(node / "node.toml").key_file == node / "signing-keys/signer-0xB.key"
+    assert {file.name: read_key(file).address for file in (node / "signing-keys").iterdir()} == keys
+    assert not list(node.glob("signer-*"))
 
 
 def test_only_hospitals_deleted_from_the_settings_lose_their_keys(node: Path) -> None:

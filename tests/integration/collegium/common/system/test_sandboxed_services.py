@@ -1,6 +1,7 @@
 """The files that each sandboxed service can read, probed by a process with the same profile."""
 
 import json
+import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Collection, Mapping
@@ -8,16 +9,22 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+import certifi
 import pytest
 
-from collegium.common.system.sandbox import Sandbox
+from collegium.common.system.sandbox import Sandbox, parse_command
 from tests.support.federation import Federation, provision
 from tests.support.local_world import make_world
 from tests.support.node_settings import set_settings
 from tier_global.flower.bundle import installed_bundle
 from tier_global.flower.superlink import server_app
 from tier_global.flower.superlink.__main__ import SuperLinkSettings, build_coordinator_sandbox
-from tier_global.flower.supernode.message_sandbox import build_node_sandbox, make_scratch_folder
+from tier_global.flower.supernode.message_sandbox import (
+    build_node_sandbox,
+    build_supernode_sandbox,
+    make_scratch_folder,
+)
+from tier_global.flower.supernode.supervisor import build_supernode_commands
 from tier_global.node.config import NodeConfig
 from tier_local.nvflare.provisioning.kit import Kit
 from tier_local.nvflare.runners.sandbox_profiles import build_kit_profile, make_workspace
@@ -164,6 +171,39 @@ def test_message_handler_reads_the_key_when_there_is_no_signer(
     kept, files = node()
 
     assert files["node/node.key"] in readable(kept, files.values())
+
+
+@pytest.mark.parametrize("signer_socket", [None, "signer/socket"])
+def test_supernode_reaches_no_signing_key_and_no_signer(
+    node: Callable[..., tuple[Sandbox, Mapping[str, Path]]], signer_socket: str | None, tmp_path: Path
+) -> None:
+    settings = {"signer_socket": signer_socket} if signer_socket else {}
+    _, files = node(hub_url="https://localhost", flower_key_file="flower", **settings)
+    others = write_files(tmp_path / "node", "signing-keys/signer-0x1.key", "api/operator.token")
+    config = NodeConfig.load(tmp_path / "node/node.toml")
+
+    parsed = parse_command(build_supernode_commands(config, tmp_path / "scratch")["flower-supernode"])
+
+    assert parsed is not None
+    assert readable(parsed[0], [config.file, *files.values(), *others.values()]) == {
+        files["node/flower"],
+        files["node/state/node.sqlite"],
+    }
+    assert not parsed[0].unix_sockets
+
+
+def test_supernode_reads_the_machines_own_certificate_authorities(
+    node: Callable[..., tuple[Sandbox, Mapping[str, Path]]], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for variable in ("SSL_CERT_FILE", "COLLEGIUM_CA_FILE"):
+        monkeypatch.setenv(variable, str(shutil.copy(certifi.where(), tmp_path / variable)))
+    node()
+    sandbox = build_supernode_sandbox(NodeConfig.load(tmp_path / "node/node.toml"), tmp_path / "scratch")
+    program = (
+        "import ssl; from collegium.common.http.ca_bundle import ca_bundle_path; "
+        "ssl.create_default_context(cafile=ca_bundle_path())"
+    )
+    subprocess.run(sandbox.command([sys.executable, "-P", "-c", program]), timeout=60, check=True)
 
 
 def served_sandbox_profile(kit: Kit) -> Sandbox:
