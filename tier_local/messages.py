@@ -158,7 +158,7 @@ class Train(_AdapterRequest):
     keys: Annotated[dict[SiteName, SignedKey], Field(max_length=100)] = {}
     """In a swarm, the key with which each member accepted the job."""
     delta: FileReference | None = None
-    """Replaces `adapters`: the start's quantized difference to that of the previous inner round."""
+    """Replaces `adapters`: a quantized difference to the previous start, or its trained tensors."""
 
 
 class Evaluate(_AdapterRequest):

@@ -32,12 +32,25 @@ def get_inner_format(spec: TaskSpec) -> Manifest | DeltaFormat:
     return DeltaFormat(spec.manifest, spec.compression.bits, uses_axes=False)
 
 
+def select_stepped_tensors(spec: TaskSpec) -> Manifest | None:
+    """Return the tensors that the server's optimizer changes, if it leaves A frozen; otherwise None.
+
+    After a round's first step, the server sends only these.
+    """
+    if not (spec.training.gradient_averaging and spec.features[Feature.FREEZE_A]):
+        return None
+    tensors = (each for each in spec.manifest.tensors if not each.name.endswith(".lora_A.weight"))
+    return Manifest(tensors=tuple(tensors))
+
+
 def count_hospital_bytes(spec: TaskSpec, proposals: int) -> int:
     """Count the bytes of a FedAvg round on the link of a hospital that trains, and votes on `proposals`.
 
     Where all hospitals vote, each has computed the parent in the last vote, and downloads it only in round 1.
     """
     training_bytes = spec.training.max_inner_rounds * _count_inner_round_bytes(spec)
+    if stepped := select_stepped_tensors(spec):
+        training_bytes += spec.manifest.file_bytes - stepped.file_bytes
     if spec.votes_on_patients:
         training_bytes -= get_inner_format(spec).file_bytes
     return training_bytes + (proposals * get_proposal_format(spec).file_bytes if spec.has_scores else 0)
@@ -55,10 +68,8 @@ def limit_inner_rounds(spec: TaskSpec, records: int) -> int:
 
 
 def _count_inner_round_bytes(spec: TaskSpec) -> int:
-    if spec.shares_noise and spec.features[Feature.FREEZE_A]:
-        # A site uploads the gradients of the B factors only.
-        trained = (each for each in spec.manifest.tensors if not each.name.endswith(".lora_A.weight"))
-        return spec.manifest.file_bytes + sum(each.size_bytes for each in trained)
+    if stepped := select_stepped_tensors(spec):
+        return stepped.file_bytes + (stepped if spec.masks_updates else spec.manifest).file_bytes
     # To mask its term of a refitted A, a site also downloads the sum of the B factors.
     has_two_sums = spec.training.secure_aggregation and spec.aggregation.space == "updates"
     return (3 if has_two_sums else 2) * get_inner_format(spec).file_bytes

@@ -1,13 +1,15 @@
 """The two ways to sum the sites' updates and votes: in plain, or masked so that no single one is seen."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Protocol, Self
 
 from contracts.adapter.manifest import Buffer, Tensors
 from contracts.job import PARENT, Job
+from contracts.task import TaskSpec
+from contracts.task.communication import select_stepped_tensors
 from contracts.task.compatibility import Feature, find_conflict
 from contracts.task.training import MIN_MASKING_SITES
 from tier_local.aggregation import masked_sums
@@ -27,7 +29,7 @@ from tier_local.messages import (
     Unmask,
 )
 from tier_local.privacy.masking import UnmaskedSum
-from tier_local.server.participants import OutgoingRequest, Participants
+from tier_local.server.participants import OutgoingRequest, Participants, T
 from tier_local.server.replies import ReplyReader, VoteSums
 
 _WORK_TIME_SHARE, _MASKING_TIME_SHARE = 0.8, 0.3
@@ -73,12 +75,22 @@ def select_summation(job: Job, sites: Participants, folder: Path) -> Summation:
         InvalidInputError: The task uses secure aggregation, and this job cannot.
     """
     if not job.spec.masks(job.kind):
-        return PlainSum(job, sites)
+        return PlainSum(job, sites, folder)
     if conflict := find_conflict(
         job.spec.features | {Feature.FEW_SITES: len(sites.active) < MIN_MASKING_SITES}
     ):
         raise InvalidInputError(str(conflict))
     return MaskedSum(job, sites, folder)
+
+
+def _attach_start(
+    delivery: OutgoingRequest[T], spec: TaskSpec, start: Tensors, folder: Path
+) -> OutgoingRequest[T]:
+    """Add the adapter to start from, without the frozen tensors that the sites have from the last step."""
+    if delivery.request.inner_round.number > 1 and (stepped := select_stepped_tensors(spec)):
+        chunks = stepped.iter_chunks({name: start[name] for name in stepped.layouts})
+        return replace(delivery, delta=mmap_chunks(chunks, folder))
+    return replace(delivery, adapters={PARENT: start})
 
 
 @dataclass(frozen=True)
@@ -87,11 +99,13 @@ class PlainSum:
 
     job: Job
     sites: Participants
+    folder: Path
 
     def collect_updates(self, request: Train, start: Tensors) -> WeightedTerms:
         """Return each site's adapter or gradient, weighted by the count that it reports."""
-        delivery = OutgoingRequest(request, ReplyReader.read_update, self.sites.active, {PARENT: start})
-        return WeightedTerms.from_updates(self.sites.ask(delivery))
+        delivery = OutgoingRequest(request, ReplyReader.read_update, self.sites.active)
+        updates = self.sites.ask(_attach_start(delivery, self.job.spec, start, self.folder))
+        return WeightedTerms.from_updates(updates)
 
     def collect_votes(
         self, request: Evaluate, adapters: Mapping[str, Tensors], proposals: Mapping[str, Buffer]
@@ -116,7 +130,9 @@ class MaskedSum:
 
     def collect_updates(self, request: Train, start: Tensors) -> WeightedTerms:
         """Return the weighted mean of the adapters or gradients; with shared noise, their sum."""
-        replies, spec, mean = self._request_work(request, {PARENT: start}, {}), self.job.spec, start
+        spec, mean = self.job.spec, start
+        delivery = OutgoingRequest(request, ReplyReader.read_masking_key, self.sites.active)
+        replies = self._request_work(_attach_start(delivery, spec, start, self.folder))
         for index, part in enumerate(masked_sums.list_parts(spec)):
             # A later part builds on the earlier one's result, so it needs the same sites.
             min_sites = len(self.sites.active) if index else self._min_sites
@@ -133,21 +149,18 @@ class MaskedSum:
         self, request: Evaluate, adapters: Mapping[str, Tensors], proposals: Mapping[str, Buffer]
     ) -> list[VoteSums]:
         """Return the network's loss sums, which the sites weight themselves."""
-        replies = self._request_work(request, adapters, proposals)
+        replies = self._request_work(
+            OutgoingRequest(request, ReplyReader.read_masking_key, self.sites.active, adapters, proposals)
+        )
         total = self._sum(request, replies, "vote", {}, self._min_sites)
         sums = masked_sums.read_vote_sums(self.job.spec, self.job.evaluated_adapters, total)
         records = [replies[site].key.records for site in self.sites.active]
         return [{name: restore_record_count(each, records) for name, each in sums.items()}]
 
-    def _request_work(
-        self, request: Request, adapters: Mapping[str, Tensors], proposals: Mapping[str, Buffer]
-    ) -> dict[str, MaskingKeyReply]:
+    def _request_work(self, delivery: OutgoingRequest[MaskingKeyReply]) -> dict[str, MaskingKeyReply]:
         """Have the sites do the work and hold back their results; return their keys."""
-        sites, read = self.sites, ReplyReader.read_masking_key
-        delivery = OutgoingRequest(
-            request, read, sites.active, adapters, proposals, time_share=_WORK_TIME_SHARE
-        )
-        replies = sites.ask(delivery, min_sites=self._min_sites)
+        sites = self.sites
+        replies = sites.ask(replace(delivery, time_share=_WORK_TIME_SHARE), min_sites=self._min_sites)
         earlier = {site: each.earlier_cohort for site, each in replies.items()}
         for cohort in earlier.values():
             if all(earlier.get(site) in ((), cohort) for site in cohort):

@@ -14,14 +14,14 @@ from functools import cached_property
 from pathlib import Path
 from weakref import WeakValueDictionary
 
-from contracts.adapter.manifest import Tensors
+from contracts.adapter.manifest import Manifest, Tensors
 from contracts.adapter.slices import iter_named_slices
 from contracts.aggregation.spec import MAX_CONTRIBUTIONS
 from contracts.digests import sha256_digest
 from contracts.errors import InvalidAdapterError, NonFiniteError
 from contracts.job import PARENT
 from contracts.task import TaskSpec
-from contracts.task.communication import compresses_inner_rounds
+from contracts.task.communication import compresses_inner_rounds, select_stepped_tensors
 from contracts.task.proposal import decode_proposal, get_proposal_format
 from contracts.task.recipe import Recipe
 from tier_local.common.errors import InvalidInputError
@@ -111,18 +111,23 @@ class AdapterLoader:
             adapters = SiteAdapters({PARENT: self._apply_delta(previous, request.delta)}, {PARENT: PARENT})
         else:
             adapters = self._load_files(check_permitted)
-        has_next_inner_round = request.inner_round.number < self._spec.training.inner_rounds
-        if isinstance(request, Train) and has_next_inner_round and compresses_inner_rounds(self._spec):
+        has_next_inner_round = request.inner_round.number < request.inner_round.total
+        has_deltas = compresses_inner_rounds(self._spec) or select_stepped_tensors(self._spec)
+        if isinstance(request, Train) and has_next_inner_round and has_deltas:
             self._cache.starts[self._owner] = adapters.distinct[PARENT]
         return adapters
 
     def _apply_delta(self, previous: Tensors | None, reference: FileReference) -> Tensors:
         """Compute an inner round's start. Its digest proves that the server has the same values."""
-        manifest, file_format = self._spec.manifest, require_delta_format(self._spec)
+        manifest = self._spec.manifest
+        file_format = select_stepped_tensors(self._spec) or require_delta_format(self._spec)
         if previous is None or (digest := self._request.inner_round.start_digest) is None:
             raise InvalidInputError("the site does not have the previous inner round's start")
         delta = fetch_file(self._transport, reference, file_format.file_bytes, self._folder)
-        slices = iter_named_slices(file_format.decode(previous, delta))
+        if isinstance(file_format, Manifest):
+            slices = iter_named_slices({**previous, **file_format.decode(delta)})
+        else:
+            slices = iter_named_slices(file_format.decode(previous, delta))
         return manifest.decode(mmap_chunks(manifest.encode_slices(slices), self._folder), digest=digest)
 
     def _load_files(self, check_permitted: Callable[[], None]) -> SiteAdapters:
