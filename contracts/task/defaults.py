@@ -19,7 +19,7 @@ from contracts.task.privacy import (
     fit_delta,
 )
 from contracts.task.tags import Tags, get_tags
-from contracts.task.training import INTERCEPT_KINDS, can_average_shares
+from contracts.task.training import can_average_shares, has_intercept
 
 DraftSettings = Mapping[str, Any]
 """The keys of a draft, as parsed TOML."""
@@ -116,13 +116,15 @@ def recommend_settings(given: DraftSettings, hospital_size: int) -> dict[str, An
             settings = merge_settings(settings, _recommend_for_private_language_model(given))
         elif not given.get("model"):
             settings = merge_settings(settings, _recommend_for_private_scratch(given))
+        elif get_setting(given, "data.labels"):
+            settings["privacy"]["calibrated"] = True
     else:
         settings["training"]["inner_rounds"] = fit_inner_rounds(given, settings["training"]["inner_rounds"])
-    if _has_intercept(merge_settings(settings, given)):
-        settings["training"]["pools_intercepts"] = True
     if get_setting(given, "data.labels"):
         settings = merge_settings(settings, _recommend_for_labels(given))
         settings["tolerance"] = _recommend_tolerance(merge_settings(settings, given), hospital_size)
+    if _should_pool_intercepts(merge_settings(settings, given)):
+        settings["training"]["pools_intercepts"] = True
     return settings
 
 
@@ -172,13 +174,13 @@ def can_average_updates(given: DraftSettings) -> bool:
     return find_conflict(features) is None
 
 
-def _has_intercept(given: DraftSettings) -> bool:
-    """Return whether training leaves a model's mean prediction to one weight, or to one column of B."""
-    if get_setting(given, "data.kind") in INTERCEPT_KINDS:
-        return bool(get_setting(given, "data.options.hidden_sizes") == [])
-    labels, keys = get_setting(given, "data.labels"), ("privacy.calibrated", "training.gradient_averaging")
-    has_column = get_setting(given, "adapter.freeze_a") and all(get_setting(given, key) for key in keys)
-    return bool(has_column) and isinstance(labels, list) and len(labels) == 2
+def _should_pool_intercepts(given: DraftSettings) -> bool:
+    tags, labels = _get_tags(given), get_setting(given, "data.labels")
+    # A draft fits A only if it is calibrated, and only the server trains B's first column faster.
+    keys = "adapter.freeze_a", "privacy.calibrated", "training.gradient_averaging"
+    has_column = all(get_setting(given, key) for key in keys)
+    can_pool = has_intercept(tags, has_labels=bool(labels), freezes_a=has_column)
+    return can_pool and not get_setting(given, "training.averages_label_shares")
 
 
 def _recommend_votes(given: DraftSettings, rounds: int, hospital_size: int) -> dict[str, Any]:

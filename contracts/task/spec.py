@@ -37,7 +37,7 @@ from contracts.task.compression import Compression, NoCompression
 from contracts.task.data import Data, ExampleRecord, get_label_shares, get_strata, is_builtin_kind
 from contracts.task.privacy import SPARE_ROUNDS, VOTE_JOBS, DifferentialPrivacy
 from contracts.task.probes import NO_SCORES_NOTICE, Probes
-from contracts.task.training import BUILTIN_TRAINER, INTERCEPT_KINDS, Training, can_average_shares
+from contracts.task.training import BUILTIN_TRAINER, Training, can_average_shares, has_intercept
 from contracts.versions import SCHEMA_KEY, TASK_SPEC, FormatError
 
 MAX_SPEC_BYTES = 1 << 20
@@ -161,13 +161,9 @@ class TaskSpec(SpecModel):
             )
         if self.has_noisy_votes and self.privacy.max_votes < VOTE_JOBS:
             raise ValueError(f"privacy.max_votes must be 0, or {VOTE_JOBS} for each round")
-        has_target = self.data.labels or self.data.tags.has_censoring or self.data.tags.is_tabular
-        if self.privacy.calibrated and not (
-            self.data.tags.generates_text or (has_target and self.is_from_scratch)
-        ):
-            raise ValueError(
-                "privacy.calibrated needs a causal language model, or labels or a table without a base model"
-            )
+        tags = self.data.tags
+        if self.privacy.calibrated and not (tags.generates_text or self.data.labels or tags.is_tabular):
+            raise ValueError("privacy.calibrated needs a causal language model, labels or a table")
         return self
 
     @model_validator(mode="after")
@@ -185,11 +181,12 @@ class TaskSpec(SpecModel):
                 "training.averages_label_shares is for tables and the built-in trainer. It excludes "
                 "start_at_label_counts, the cyclic workflow, and gradient averaging without privacy"
             )
-        has_column = self.data.labels and self.features[Feature.FREEZE_A]
-        if training.pools_intercepts and not (has_column or self.data.kind in INTERCEPT_KINDS):
+        freezes_a = self.features[Feature.FREEZE_A]
+        can_pool = has_intercept(self.data.tags, has_labels=bool(self.data.labels), freezes_a=freezes_a)
+        if training.pools_intercepts and (training.averages_label_shares or not can_pool):
             raise ValueError(
-                f"remove training.pools_intercepts, which is for {', '.join(INTERCEPT_KINDS)} and a "
-                "classifier with adapter.freeze_a"
+                "remove training.pools_intercepts, which is for tables and classifiers. It excludes "
+                "averages_label_shares, and a language model needs adapter.freeze_a"
             )
         return self
 

@@ -16,8 +16,6 @@ from contracts.task.tags import Tags
 Steps = Annotated[int, Field(ge=1, le=100_000)]
 TrainerName = Annotated[str, StringConstraints(pattern=r"^[a-z0-9][a-z0-9_.\-]{0,63}$")]
 TrainerArgument = Annotated[str, StringConstraints(pattern=r"^[^\x00-\x1f\x7f]*$", max_length=200)]
-INTERCEPT_KINDS = ("tabular-regression", "tabular-survival")
-"""The kinds whose intercepts are tensors, for `pools_intercepts`."""
 BUILTIN_TRAINER = "builtin"
 MIN_MASKING_SITES = 3
 """With two sites, each could subtract its own update from the sum."""
@@ -121,9 +119,9 @@ class Training(SpecModel):
             Each site sets its own, and averaging pools them. With differential privacy, it counts with noise.
         start_at_label_counts: Before its first step from the initial adapter, a site moves a classifier's
             bias to its own frequencies of the labels. For the models that cannot average them.
-        pools_intercepts: Weight the members' intercepts by their sizes, without the cap. A draft sets it
-            for a linear regression or survival model, and for a private language model with two labels.
-            That one's intercept is B's first column, which gradient averaging also trains faster.
+        pools_intercepts: Weight the members' intercepts by their sizes, without the cap. An intercept is the
+            last layer's bias and the means of its rows. In a language model with labels and a frozen A, it is
+            B's first column, which gradient averaging also trains faster.
         adam_epsilon: Gradients well below this give steps in proportion to their size, as in SGD.
         batch_size: Examples per step. With differential privacy, it only states the expected batch.
         micro_batch_size: An upper limit on the examples per pass. Within it, each site chooses.
@@ -227,6 +225,11 @@ class Training(SpecModel):
         total = self.count_steps(examples)
         start, stop = (total * number // self.inner_rounds for number in (inner_round - 1, inner_round))
         return StepRange(start, stop, total)
+
+
+def has_intercept(tags: Tags, *, has_labels: bool, freezes_a: bool) -> bool:
+    """Return whether a kind and an adapter allow `pools_intercepts`."""
+    return (has_labels and freezes_a) if tags.generates_text else (has_labels or tags.is_tabular)
 
 
 def can_average_shares(tags: Tags, training: Mapping[str, object], *, is_private: bool) -> bool:

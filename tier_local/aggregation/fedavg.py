@@ -3,13 +3,12 @@
 from collections.abc import Iterator, Sequence
 
 from contracts.adapter.manifest import NamedTensor, Tensors
-from contracts.adapter.slices import get_layout, join_slices
 from contracts.aggregation.blocks import map_slices
 from contracts.aggregation.refit import refit
 from contracts.aggregation.weighted_mean import weighted_mean
 from contracts.aggregation.weights import MIN_SITE_CAP, cap_weights
 from contracts.task import TaskSpec
-from contracts.task.label_shares import SizedAdapter, pool_by_size, pools_by_size
+from contracts.task.label_shares import SizedAdapter, pool_by_size
 
 _MAX_PATIENTS = 10**7
 
@@ -60,9 +59,8 @@ def federated_average(
         tensors = map_slices(lambda parts: weighted_mean(parts, weights, total), adapters)
     else:
         tensors = refit(adapters, [weight / total for weight in weights], parent, rule.ridge_millionths)
-    if pools_by_size(spec) and len(adapters) > 1:
+    if len(adapters) > 1:
         is_capped = spec.training.site_weights != "equal" and not spec.sends_noisy_size
         members = list(map(SizedAdapter, adapters, weights, examples if is_capped else weights))
-        mean = join_slices(tensors, {name: get_layout(parent, name) for name in parent})
-        tensors = pool_by_size(spec, parent, mean, members)
+        tensors = pool_by_size(spec, parent, tensors, members)
     return spec.manifest.encode_slices(tensors)

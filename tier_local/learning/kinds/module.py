@@ -635,10 +635,12 @@ class ModuleModel(TaskModel[ArrayExample]):
         with torch.random.fork_rng(devices=[]):
             torch.manual_seed(spec.training.seed)
             module = kind.build_model().to(device)
-            if spec.is_calibrated and (spec.data.labels or spec.data.tags.has_censoring):
-                self.calibrated_bias = start_at_label_shares(kind, module)
+            if has_risks := spec.is_calibrated and (spec.data.labels or spec.data.tags.has_censoring):
+                start_at_label_shares(kind, module)
             self.output_bias = kind.get_output_bias(module)
             self.adapter = kind.attach(module, spec.adapter)
+            # Only now, because PEFT trains a copy of the head.
+            self.calibrated_bias = _require_output_bias(kind, module) if has_risks else None
             if spec.training.averages_label_shares and self.output_bias is not None:
                 self.adapter = WeightsWithShares(module, self.output_bias)
         if sum(each.numel() for each in module.parameters()) <= _MAX_SHARED_PASS_WEIGHTS:
@@ -754,8 +756,15 @@ def _calibrate(logits: Tensor, options: ExportOptions) -> Tensor:
     return options.logit_scale * logits + logits.new_tensor(options.label_offsets)
 
 
-def start_at_label_shares(kind: ModuleKind[Any], model: nn.Module) -> Tensor:
-    """Set the logits' bias to the public mix, so that training need not learn it; return the bias."""
+def start_at_label_shares(kind: ModuleKind[Any], model: nn.Module) -> None:
+    """Set the logits' bias to the public mix, so that training need not learn it."""
+    bias = _require_output_bias(kind, model)
+    if (shares := get_label_shares(kind.data)) is not None:
+        # Rounded, because every site recomputes the initial adapter, and logarithms differ in the last bit.
+        bias.data = bias.new_tensor([round(math.log(share), 3) for share in shares])
+
+
+def _require_output_bias(kind: ModuleKind[Any], model: nn.Module) -> Tensor:
     # A survival model has one output, the log hazard ratio.
     shape = (len(kind.data.labels) if kind.data.labels else 1,)
     # A wrong guess costs accuracy but no privacy, because the gradient's norm is limited in any case.
@@ -767,9 +776,6 @@ def start_at_label_shares(kind: ModuleKind[Any], model: nn.Module) -> Tensor:
             f"the model of {kind.data.kind} has no trainable bias with one value per label; add one to its "
             "last layer, or set privacy.calibrated = false, which makes the risks of rare labels too low"
         )
-    if (shares := get_label_shares(kind.data)) is not None:
-        # Rounded, because every site recomputes the initial adapter, and logarithms differ in the last bit.
-        bias.data = bias.new_tensor([round(math.log(share), 3) for share in shares])
     return bias
 
 

@@ -20,7 +20,7 @@ from tests.support.task_specs import changed
 from tests.support.workers import ignore
 from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError
-from tier_local.learning.kinds.module import ArrayExample
+from tier_local.learning.kinds.module import ArrayExample, collate
 from tier_local.learning.tasks.check import load_records
 from tier_local.learning.training.learner import Learner
 
@@ -77,6 +77,24 @@ def test_the_gradients_of_a_rare_and_a_common_label_cancel_at_the_right_risk(
     learner.with_adapter(start)
     total = sum_gradients(learner, [[each] for each in examples], clip_norm=0.1)
     assert (total.norm() < 0.001) == is_calibrated
+
+
+@pytest.mark.parametrize("kind", ["text-classification", "embedding-classification", "image-classification"])
+def test_they_also_cancel_in_a_pretrained_model(kind, tmp_path):
+    if kind == "image-classification":
+        base, rows = kind_data.save_tiny_image_model(tmp_path / "base", "vit"), kind_data.make_images(40)
+    else:
+        base, rows = kind_data.save_tiny_encoder(tmp_path / "base"), kind_data.make_sentences(40)
+    options = {"private": True, "invented": True, "model_cache": tmp_path / "cache", "warn": ignore}
+    task = collegium.draft(rows, base, kind=kind, one_row_per_person=True, **options)
+    learner, examples = load(task, [rows[0], rows[0] | {"label": rows[1]["label"]}])
+    learner.model.calibrated_bias.data = torch.tensor([0.0, -2.0])
+    gradients = [sum_gradients(learner, [[each]], clip_norm=0.1) for each in examples]
+    (risks,) = (
+        task.load_kind().forward(learner.model.adapter.module, collate([examples[0].inputs])).softmax(-1)
+    )
+    mean = sum(risks[each.stratum] * gradient for each, gradient in zip(examples, gradients, strict=True))
+    assert mean.norm() < 0.01 * min(each.norm() for each in gradients)
 
 
 @pytest.mark.parametrize("hazard", [0.01, 0.05])

@@ -127,13 +127,14 @@ def compare_rounds(written: dict[str, Any], make_adapter: Callable[[int], Tensor
     page: dict[str, Any] = {}
     exec("\n".join(code_blocks("python")), page)
     tensors, base = make_adapter(0), task_spec()
-    written = {"training": {}} | written
+    written = {"training": {}, "data": {"kind": "chat"}} | written
     parent = Parent(digest(0), b"", tensors)
     spec = base.model_copy(
         update={
             "manifest": Manifest.from_tensors(tensors),
             "aggregation": TypeAdapter(AggregationRule).validate_python(written["aggregation"]),
             "training": base.training.model_copy(update=written["training"]),
+            "data": base.data.model_copy(update=written["data"]),
         }
     )
     sizes = {1: 70, 2: 11, 3: 2**64 - 1, 4: 0, 5: 5} if get_weighting(spec.aggregation) == "size" else {}
@@ -162,15 +163,24 @@ def pooled_adapter(seed: int) -> Tensors:
     """Return every tensor that can be pooled, and others. The third network's exceed all limits."""
     random, scale = np.random.default_rng(seed), 30 if seed == 3 else 0.3
     shapes = {"mlp.8.bias": 4, "mlp.10.bias": 6, "baseline.weight": (5, 1), "q.lora_B.weight": (300, 3)}
+    shapes |= {"mlp.10.weight": (6, 300), "mlp.10.norm.bias": 4}
     tensors = {name: random.normal(0, scale, shape) for name, shape in shapes.items()}
     tensors["label_shares"] = random.uniform(0, 0.01, 6) + (seed == 3) * np.array([-1, 2, 0.5, 0, 0, 0])
     return {name: each.astype(np.float32) for name, each in tensors.items()}
 
 
 @pytest.mark.parametrize("rule", [x for x in SPECS if "space" not in x["aggregation"]], ids=name_rule)
-@pytest.mark.parametrize("key", ["averages_label_shares", "pools_intercepts"])
-def test_reference_code_pools_to_the_same_files(rule: dict[str, Any], key: str) -> None:
-    compare_rounds(rule | {"training": {key: True}}, pooled_adapter)
+@pytest.mark.parametrize(
+    ("key", "kind"),
+    [
+        ("averages_label_shares", "tabular-classification"),
+        ("pools_intercepts", "image-classification"),
+        ("pools_intercepts", "choices"),
+    ],
+)
+def test_reference_code_pools_to_the_same_files(rule: dict[str, Any], key: str, kind: str) -> None:
+    data = {"kind": kind, "labels": tuple("abcdef")}
+    compare_rounds(rule | {"training": {key: True}, "data": data}, pooled_adapter)
 
 
 def test_reference_code_produces_the_same_weights() -> None:

@@ -92,6 +92,21 @@ def test_a_linear_models_intercept_follows_the_sizes_within_a_limit(first, poole
     assert (found["mlp.0.bias"][0], found["mlp.0.weight"][0]) == pytest.approx((pooled, first / 2))
 
 
+@pytest.mark.parametrize(("large", "moved"), [(0, -0.5 + 1 / 41), (100, 0.5)])
+@pytest.mark.parametrize("kind", ["image-classification", "embedding-classification"])
+def test_the_last_layers_mean_follows_the_sizes_within_the_median_update(kind, large, moved):
+    draft = Draft.parse({**SETTINGS, "data": TABLE | {"kind": kind}, "model": "folder:base"})
+    shapes = {"hidden.weight": (3, 3), "hidden.bias": 3, "out.weight": (2, 3), "out.bias": 2}
+    adapters = [
+        {name: np.full(size, each, np.float32) for name, size in shapes.items()} for each in (1, large)
+    ]
+    adapters[1]["out.weight"] += [2, -2, 0]
+    found, capped = aggregate(draft, [2000, 80_000], adapters), (1 + large) / 2
+    assert found["out.weight"] == pytest.approx(np.add([[1, -1, 0]] * 2, capped + moved), abs=1e-5)
+    assert found["out.bias"] == pytest.approx(min(capped + 1, (1 + 40 * large) / 41))
+    assert {*found["hidden.weight"].flat, *found["hidden.bias"]} == {capped}
+
+
 def test_a_round_without_learning_keeps_the_pooled_model():
     """Hospitals put in their own frequencies in every round, so only the bias can remember their case mix."""
     shares, sizes = np.float32([[0.8, 0.2], [0.98, 0.02]]), [2000, 8000]
@@ -101,8 +116,9 @@ def test_a_round_without_learning_keeps_the_pooled_model():
 
 
 @pytest.mark.parametrize(("large", "pooled"), [(-3, -121.5 / 41), (100, 49.25 + 2)])
-def test_a_classifiers_first_column_follows_the_sizes_within_the_median_update(large, pooled):
-    data = {"kind": "choices", "labels": ["no", "yes"], "prompt": "{text}", "max_tokens": 64}
+@pytest.mark.parametrize("labels", [["no", "yes"], ["no", "yes", "unsure"]])
+def test_a_classifiers_first_column_follows_the_sizes_within_the_median_update(labels, large, pooled):
+    data = {"kind": "choices", "labels": labels, "prompt": "{text}", "max_tokens": 64}
     privacy, model = {"epsilon": 8, "unit": "patient"}, "folder:base"
     draft = Draft.parse(
         {**SETTINGS, "model": model, "data": data, "privacy": privacy, "adapter": {"freeze_a": True}}
