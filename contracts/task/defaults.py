@@ -179,7 +179,9 @@ def _should_pool_intercepts(given: DraftSettings) -> bool:
     # A draft fits A only if it is calibrated, and only the server trains B's first column faster.
     keys = "adapter.freeze_a", "privacy.calibrated", "training.gradient_averaging"
     has_column = all(get_setting(given, key) for key in keys)
-    can_pool = has_intercept(tags, has_labels=bool(labels), freezes_a=has_column)
+    # A mean of logarithms by size would erase the labels that only a small network has.
+    has_many_labels = isinstance(labels, list) and len(labels) > 2
+    can_pool = has_intercept(tags, has_labels=bool(labels), freezes_a=has_column) and not has_many_labels
     return can_pool and not get_setting(given, "training.averages_label_shares")
 
 

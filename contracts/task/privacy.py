@@ -81,7 +81,7 @@ class DifferentialPrivacy(SpecModel):
             decides which metrics a validation shows. Without it, a validation shows all.
         label_noise_multiplier: The noise of a hospital's count of its training patients by label, which it
             draws once per task. A mix of labels, stated or counted, and weights by size need it.
-        calibrated: Keep a classifier's probabilities right. Unless it is a language model with a trained
+        calibrated: Keep a classifier's probabilities right. With a new head or a frozen
             A, it starts at the labels' mix. A patient's gradient gets the clip norm times the error
             of their prediction. Plain clipping shortens the gradients of rare labels most. This does not
             affect ε. A survival model's error is its martingale residual, weighted by the survival.

@@ -119,9 +119,9 @@ class Training(SpecModel):
             Each site sets its own, and averaging pools them. With differential privacy, it counts with noise.
         start_at_label_counts: Before its first step from the initial adapter, a site moves a classifier's
             bias to its own frequencies of the labels. For the models that cannot average them.
-        pools_intercepts: Weight the members' intercepts by their sizes, without the cap. An intercept is the
-            last layer's bias and the means of its rows. In a language model with labels and a frozen A, it is
-            B's first column, which gradient averaging also trains faster.
+        pools_intercepts: Weight the members' intercepts by their sizes, without the cap. A draft sets it for
+            a regression, survival or two labels. An intercept is the last layer's bias and the means of its
+            rows. In a language model, it is B's first column, which gradient averaging also trains faster.
         adam_epsilon: Gradients well below this give steps in proportion to their size, as in SGD.
         batch_size: Examples per step. With differential privacy, it only states the expected batch.
         micro_batch_size: An upper limit on the examples per pass. Within it, each site chooses.

@@ -72,12 +72,6 @@ def _make_scans(count: int, seed: int, prevalence: float) -> Rows:
     ]
 
 
-def _make_three_labels(count: int, seed: int, prevalence: float) -> Rows:
-    """Return notes in which every other patient without an event has a third label."""
-    rows = enumerate(_make_notes(count, seed, prevalence))
-    return [row | {"label": "m"} if at % 2 and row["label"] == "n" else row for at, row in rows]
-
-
 def _make_diagnoses(count: int, seed: int) -> Rows:
     """Return patients with equally frequent diagnoses, each of which shifts the laboratory's values."""
     means, rng = np.random.default_rng(0).normal(0, 0.6, (_DIAGNOSES, _FEATURES)), np.random.default_rng(seed)
@@ -95,10 +89,9 @@ def _make_diagnoses(count: int, seed: int) -> Rows:
 def _draft(name: str, *, votes: bool = True) -> collegium.Task:
     folder = make_scratch_folder()
     options = {"invented": True, "model_cache": folder / "cache", "warn": lambda _: None, **_ROUNDS}
-    if name in ("notes", "three labels"):
+    if name == "notes":
         random_llama.write(folder / "base")
-        rows = _make_notes(16, 100, 0.5) if name == "notes" else _make_three_labels(18, 100, 1 / 3)
-        return collegium.draft(rows, folder / "base", **options)
+        return collegium.draft(_make_notes(16, 100, 0.5), folder / "base", **options)
     if name == "scans":
         return collegium.draft(_make_scans(16, 100, 0.5), kind="image-classification", **options)
     rows = _make_stays(16, 100, 0.5) if name == "stays" else _make_diagnoses(16, 100)
@@ -135,12 +128,7 @@ def _measure_unlike_risks() -> Iterator[Row]:
             row | {"site": f"{row['site']}-{at % 2}", "network": f"n{at % 2}"} for at, row in enumerate(rows)
         ]
         ratios[f"{cause} within networks"] = _compare_risks("stays", rows, "yes", network_column="network")
-    others = (
-        ("notes", _make_notes, "y"),
-        ("three labels", _make_three_labels, "y"),
-        ("scans", _make_scans, "yes"),
-    )
-    for name, make, event in others:
+    for name, make, event in (("notes", _make_notes, "y"), ("scans", _make_scans, "yes")):
         rows = [row | {"site": "small"} for row in make(small, 0, 0.2)]
         rows += [row | {"site": "large"} for row in make(large, 1, 0.02)]
         ratios[name] = _compare_risks(name, rows, event)

@@ -20,11 +20,8 @@ from contracts.task.label_shares import LORA_B
 
 # PyTorch's defaults, which the sites use in tasks without gradient averaging.
 _BETA_1, _BETA_2, _CLIP_EPSILON = 0.9, 0.999, 1e-6
-_INTERCEPT_RATE_FACTOR = 80
-"""B's first column must outrun all the others, which can shift the mean prediction too (ADR 0134).
-
-It is divided by the number of labels, because each has fewer patients against the same noise.
-"""
+_INTERCEPT_RATE_FACTOR = 40
+"""B's first column must outrun all the others, which can shift the mean prediction too (ADR 0134)."""
 
 
 class ServerAdamW:
@@ -39,9 +36,7 @@ class ServerAdamW:
 
     def __init__(self, spec: TaskSpec, moments_file: BinaryIO) -> None:
         self._manifest, self._training = spec.manifest, spec.training
-        has_column = spec.training.pools_intercepts and spec.data.tags.generates_text
-        labels = spec.data.labels
-        self._intercept_factor = _INTERCEPT_RATE_FACTOR / len(labels) if has_column and labels else 1
+        self._has_column = spec.training.pools_intercepts and spec.data.tags.generates_text
         self._file = moments_file
         self._steps = 0
         self._beta_1, self._clips = (0.0, False) if spec.has_noisy_updates else (_BETA_1, True)
@@ -80,10 +75,10 @@ class ServerAdamW:
         """Yield each slice of an adapter with its values' multiples of the learning rate."""
         shapes, starts = {each.name: each.shape for each in self._manifest.tensors}, Counter[str]()
         for name, values in iter_named_slices(adapter):
-            if self._intercept_factor > 1 and name.endswith(LORA_B):
+            if self._has_column and name.endswith(LORA_B):
                 columns = (starts[name] + np.arange(values.size).reshape(values.shape)) % shapes[name][1]
                 starts[name] += values.size
-                yield values, np.where(columns, 1, self._intercept_factor).astype(np.float32)
+                yield values, np.where(columns, 1, _INTERCEPT_RATE_FACTOR).astype(np.float32)
             else:
                 yield values, 1.0
 

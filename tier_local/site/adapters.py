@@ -106,14 +106,16 @@ class AdapterLoader:
             ProtocolError: A file is malformed or has the wrong digest.
             OSError: The disk is full.
         """
-        request, previous = self._request, self._cache.starts.pop(self._owner, None)
-        if isinstance(request, Train) and request.delta is not None:
+        if not isinstance(request := self._request, Train):
+            return self._load_files(check_permitted)
+        previous = self._cache.starts.pop(self._owner, None)
+        if request.delta is not None:
             adapters = SiteAdapters({PARENT: self._apply_delta(previous, request.delta)}, {PARENT: PARENT})
         else:
             adapters = self._load_files(check_permitted)
         has_next_inner_round = request.inner_round.number < request.inner_round.total
         has_deltas = compresses_inner_rounds(self._spec) or select_stepped_tensors(self._spec)
-        if isinstance(request, Train) and has_next_inner_round and has_deltas:
+        if has_next_inner_round and has_deltas:
             self._cache.starts[self._owner] = adapters.distinct[PARENT]
         return adapters
 

@@ -636,7 +636,10 @@ class ModuleModel(TaskModel[ArrayExample]):
             torch.manual_seed(spec.training.seed)
             module = kind.build_model().to(device)
             if has_risks := spec.is_calibrated and (spec.data.labels or spec.data.tags.has_censoring):
-                start_at_label_shares(kind, module)
+                # A new head's bias is zero.
+                self.has_trained_head = bool(kind.model_folder and _require_output_bias(kind, module).any())
+                if not self.has_trained_head:
+                    start_at_label_shares(kind, module)
             self.output_bias = kind.get_output_bias(module)
             self.adapter = kind.attach(module, spec.adapter)
             # Only now, because PEFT trains a copy of the head.

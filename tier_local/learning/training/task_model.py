@@ -117,6 +117,7 @@ class TaskModel(ABC, Generic[ExampleT]):
             patients. None for a model whose rows are too costly for that.
         calibrated_bias: The logits' bias, if the task sets `privacy.calibrated`.
         output_bias: The logits' bias, if the model is known to have one.
+        has_trained_head: The base model brought that bias along, and so predicts a mix of labels already.
         error_per_nat: Turns an example's loss into its error, if a calibrated model has no trained bias.
         baseline_hazards: The weights of a survival model whose gradient is no multiple of that bias's.
         intercept: A calibrated regression's bias, whose gradient is the error in standard deviations.
@@ -130,6 +131,7 @@ class TaskModel(ABC, Generic[ExampleT]):
     shared_pass_rows: int | None = None
     calibrated_bias: torch.Tensor | None = None
     output_bias: torch.Tensor | None = None
+    has_trained_head: bool = False
     error_per_nat: float | None = None
     baseline_hazards: torch.Tensor | None = None
     intercept: torch.Tensor | None = None
@@ -277,7 +279,7 @@ class ModelLoader(ABC, Generic[ExampleT]):
 
 
 def _find_biases(model: TaskModel[Any], adapter: Tensors, labels: int) -> list[str]:
-    """Return the name of the trained bias that has one value for each label, if there is one."""
+    """Return the name of the trained bias that has one value for each label, if it holds the mix."""
     bias = model.output_bias if model.calibrated_bias is None else model.calibrated_bias
     trained = (name for name, each in model.adapter.parameters.items() if each is bias)
-    return [name for name in trained if adapter[name].shape == (labels,)]
+    return [] if model.has_trained_head else [name for name in trained if adapter[name].shape == (labels,)]

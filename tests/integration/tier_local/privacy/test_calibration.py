@@ -6,6 +6,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 import torch
+import transformers
 from scipy.special import expit
 
 import collegium
@@ -95,6 +96,19 @@ def test_they_also_cancel_in_a_pretrained_model(kind, tmp_path):
     )
     mean = sum(risks[each.stratum] * gradient for each, gradient in zip(examples, gradients, strict=True))
     assert mean.norm() < 0.01 * min(each.norm() for each in gradients)
+
+
+@pytest.mark.parametrize("bias", [0, 1])
+def test_only_a_new_head_starts_at_the_hospitals_mix(bias, tmp_path):
+    base, rows = kind_data.save_tiny_encoder(tmp_path / "base"), kind_data.make_sentences(40)
+    model = transformers.AutoModelForSequenceClassification.from_pretrained(base)
+    model.classifier.bias.data[0] = bias
+    model.save_pretrained(base)
+    options = {"private": True, "invented": True, "model_cache": tmp_path / "cache", "warn": ignore}
+    task = collegium.draft(rows, base, kind="text-classification", one_row_per_person=True, **options)
+    learner, _ = load(task, rows)
+    shift = learner.fit_label_prior(learner.model.adapter.extract(), [0.9, 0.1])
+    assert list(shift.values()) == ([] if bias else [pytest.approx([np.log(3), -np.log(3)])])
 
 
 @pytest.mark.parametrize("hazard", [0.01, 0.05])

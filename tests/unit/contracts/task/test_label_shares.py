@@ -107,6 +107,13 @@ def test_the_last_layers_mean_follows_the_sizes_within_the_median_update(kind, l
     assert {*found["hidden.weight"].flat, *found["hidden.bias"]} == {capped}
 
 
+def test_a_large_network_does_not_erase_a_specialists_label():
+    data = TABLE | {"kind": "image-classification", "labels": ["a", "b", "c"]}
+    biases = np.log(np.float32([[0.4, 0.4, 0.2], [0.5, 0.5, 1e-4]]))
+    found = aggregate(Draft.parse({**SETTINGS, "data": data}), [750, 7500], [{"0.bias": x} for x in biases])
+    assert found["0.bias"] == pytest.approx(biases.mean(axis=0))
+
+
 def test_a_round_without_learning_keeps_the_pooled_model():
     """Hospitals put in their own frequencies in every round, so only the bias can remember their case mix."""
     shares, sizes = np.float32([[0.8, 0.2], [0.98, 0.02]]), [2000, 8000]
@@ -116,9 +123,8 @@ def test_a_round_without_learning_keeps_the_pooled_model():
 
 
 @pytest.mark.parametrize(("large", "pooled"), [(-3, -121.5 / 41), (100, 49.25 + 2)])
-@pytest.mark.parametrize("labels", [["no", "yes"], ["no", "yes", "unsure"]])
-def test_a_classifiers_first_column_follows_the_sizes_within_the_median_update(labels, large, pooled):
-    data = {"kind": "choices", "labels": labels, "prompt": "{text}", "max_tokens": 64}
+def test_a_classifiers_first_column_follows_the_sizes_within_the_median_update(large, pooled):
+    data = {"kind": "choices", "labels": ["no", "yes"], "prompt": "{text}", "max_tokens": 64}
     privacy, model = {"epsilon": 8, "unit": "patient"}, "folder:base"
     draft = Draft.parse(
         {**SETTINGS, "model": model, "data": data, "privacy": privacy, "adapter": {"freeze_a": True}}

@@ -25,16 +25,13 @@ def test_constant_gradient_moves_every_value_by_the_learning_rate(magnitude: flo
         np.testing.assert_allclose(adapter[name], -0.3 * each, rtol=1e-4)
 
 
-@pytest.mark.parametrize(
-    ("kind", "labels", "step"),
-    [("choices", "ab", 4), ("choices", "abcd", 2), ("text-classification", "ab", 0.1)],
-)
-def test_only_a_language_models_first_column_of_b_trains_faster(kind, labels, step):
+@pytest.mark.parametrize(("kind", "step"), [("choices", 4), ("text-classification", 0.1)])
+def test_only_a_language_models_first_column_of_b_trains_faster(kind, step):
     shapes = {"last.lora_A.weight": (3, 2), "last.lora_B.weight": (SLICE_VALUES // 2, 3)}
     adapter = {name: np.zeros(shape, np.float32) for name, shape in shapes.items()}
     spec = task_spec(manifest := Manifest.from_tensors(adapter))
     spec = spec.model_copy(update={"training": spec.training.model_copy(update={"pools_intercepts": True})})
-    spec = spec.model_copy(update={"data": spec.data.model_copy(update={"kind": kind, "labels": [*labels]})})
+    spec = spec.model_copy(update={"data": spec.data.model_copy(update={"kind": kind})})
     gradient = {name: each - 1 for name, each in adapter.items()}
     found = manifest.decode(b"".join(ServerAdamW(spec, BytesIO()).step(adapter, [gradient], [1], 0.1)))
     assert np.allclose(found["last.lora_A.weight"], 0.1, rtol=1e-4)
