@@ -43,6 +43,7 @@ from tier_global.node.hub_link import (
 )
 from tier_global.node.lifecycle import TaskList, describe_task
 from tier_global.node.settings import open_settings
+from tier_global.signer.unix_socket import is_listening
 from tier_local.common.network import Network
 from tier_local.nvflare.provisioning import invites, provision
 from tier_local.nvflare.provisioning.connection import (
@@ -65,6 +66,7 @@ NodeProblem = Literal[
     "too_few_hospitals",
     "server_unreachable",
     "not_running",
+    "signer_not_running",
     "disk_full",
     "chain_rewritten",
     "chain_unreachable",
@@ -142,6 +144,12 @@ class NodeInstallation:
         """Ask the network's server which hospitals are connected. Contacts neither hub nor chain."""
         network = Network.read(self.config.file)
         problems: list[NodeProblem] = self._list_unreachable() if is_running(self.config) else ["not_running"]
+        if (
+            (socket := self.config.signer_socket)
+            and "not_running" not in problems
+            and not is_listening(socket)
+        ):
+            problems.append("signer_not_running")
         if is_disk_full(filter(None, (self.config.state_folder, self.config.server_kit))):
             problems.append("disk_full")
         if any(each.is_lost for each in list_checkpoints(self.config)):

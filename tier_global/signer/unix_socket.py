@@ -11,7 +11,7 @@ import socket
 import stat
 import struct
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Annotated, Literal
 
@@ -116,7 +116,9 @@ def serve(server: socket.socket, signer: Signer) -> None:
                     log.warning("rejected a connection from another user")
                     continue
                 reply = handle_request(_read(connection), signer)
-                connection.sendall(reply.model_dump_json().encode())
+                # `is_listening` does not wait for one.
+                with suppress(BrokenPipeError):
+                    connection.sendall(reply.model_dump_json().encode())
             except OSError as error:
                 log.warning("cannot serve a request: %s", error)
 
@@ -218,6 +220,20 @@ class _SignerUnavailableError(NodeRefusalError):
     """No signer is listening, or it closed the connection before responding."""
 
 
+def is_listening(path: Path) -> bool:
+    """Return whether a signer listens at ``path``, without waiting for a busy one."""
+    try:
+        with socket.socket(socket.AF_UNIX) as probe, _address(path) as address:
+            probe.settimeout(_REQUEST_TIMEOUT_S)
+            probe.connect(address)
+    except (FileNotFoundError, ConnectionRefusedError):
+        return False
+    except BlockingIOError:
+        # Its queue is full.
+        pass
+    return True
+
+
 def _require(value: str | None) -> str:
     if value is None:
         raise _unusable()
@@ -260,13 +276,6 @@ def _require_own_folder(folder: Path) -> None:
 
 
 def _remove_stale_socket(path: Path) -> None:
-    with socket.socket(socket.AF_UNIX) as probe:
-        try:
-            with _address(path) as address:
-                probe.connect(address)
-        except FileNotFoundError:
-            return
-        except ConnectionRefusedError:
-            path.unlink()
-            return
-    raise SetupError(f"another signer is already listening on {path}")
+    if is_listening(path):
+        raise SetupError(f"another signer is already listening on {path}")
+    path.unlink(missing_ok=True)

@@ -15,6 +15,7 @@ from tests.unit.tier_global.node.test_node_files import CONFIG
 from tier_global.flower.supernode.supervisor import single_instance_lock
 from tier_global.node.config import NodeConfig
 from tier_global.node.lifecycle import TaskList, TrackedTask
+from tier_global.signer.unix_socket import listen
 from tier_local.common.network import Network
 from tier_local.nvflare.provisioning.members import edit_members, read_members
 
@@ -86,6 +87,18 @@ def test_a_running_node_is_not_ready_without_its_chain_or_hub(
 
     assert (response.status_code, set(response.json()["problems"])) == (503 if expected else 200, expected)
     assert client.get("/readyz").json()["problems"] == ["not_running"]
+
+
+def test_a_running_node_is_not_ready_without_its_signer(tmp_path):
+    network = {"name": "aurora", "sites": [{"name": "north", "data_folder": "north"}], "model_cache": "m"}
+    settings = CONFIG | {"signer_socket": "signer/socket", "network": network}
+    config = NodeConfig.load(set_settings(tmp_path / "node.toml", **settings))
+    config.state_folder.mkdir(exist_ok=True)
+    client = open_client(API, config.file)
+    with single_instance_lock(config):
+        with listen(config.signer_socket):
+            assert client.get("/readyz").status_code == 200
+        assert client.get("/readyz").json()["problems"] == ["signer_not_running"]
 
 
 def test_last_hospital_stays_listed_but_loses_its_key(file: Path) -> None:
