@@ -113,7 +113,7 @@ class AdapterLoader:
             adapters = SiteAdapters({PARENT: self._apply_delta(previous, request.delta)}, {PARENT: PARENT})
         else:
             adapters = self._load_files(check_permitted)
-        has_next_inner_round = request.inner_round.number < request.inner_round.total
+        has_next_inner_round = request.inner_round.number < self._spec.training.max_inner_rounds
         has_deltas = compresses_inner_rounds(self._spec) or select_stepped_tensors(self._spec)
         if has_next_inner_round and has_deltas:
             self._cache.starts[self._owner] = adapters.distinct[PARENT]
