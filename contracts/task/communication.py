@@ -69,7 +69,8 @@ def limit_inner_rounds(spec: TaskSpec, records: int) -> int:
 
 def _count_inner_round_bytes(spec: TaskSpec) -> int:
     if stepped := select_stepped_tensors(spec):
-        return stepped.file_bytes + (stepped if spec.masks_updates else spec.manifest).file_bytes
+        masked_bytes = sum(each.size_bytes for each in stepped.tensors)
+        return stepped.file_bytes + (masked_bytes if spec.masks_updates else spec.manifest.file_bytes)
     # To mask its term of a refitted A, a site also downloads the sum of the B factors.
     has_two_sums = spec.training.secure_aggregation and spec.aggregation.space == "updates"
     return (3 if has_two_sums else 2) * get_inner_format(spec).file_bytes
