@@ -91,6 +91,8 @@ class ArtifactChecks:
         data = self._read_required(artifact, MAX_SPEC_BYTES)
         try:
             self.spec = TaskSpec.parse(bytes(data))
+            # Only earlier contracts had tasks with an outer optimiser; their own verifier recomputes them.
+            self.spec.require_trainable()
         except InvalidTaskSpecError as error:
             raise artifact.mismatch("a valid spec", f"broken: {error}") from error
         compare.assert_equal("the task spec's canonical form", expected=spec_digest, found=self.spec.digest)

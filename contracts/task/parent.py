@@ -52,7 +52,9 @@ def open_parent(spec: TaskSpec, digest: str, path: Path) -> Parent:
 
     Raises:
         InvalidAdapterError: The file is not an adapter of this task.
+        OuterOptimiserError: The task has an outer optimiser.
     """
+    spec.require_trainable()
     tensors = FileTensors(spec.manifest, path)
     return Parent(digest, tensors.data, tensors)
 
@@ -81,4 +83,5 @@ def next_parent_slices(
 
     To save memory, a large tensor may come as several ``(name, values)`` pairs: its consecutive flat slices.
     """
+    spec.require_trainable()
     yield from aggregate_proposals(spec, parent.adapter, contributions)

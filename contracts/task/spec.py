@@ -12,6 +12,7 @@ from typing import Annotated, Literal, Self
 
 import rfc8785
 from pydantic import Field, ValidationError, ValidationInfo, field_validator, model_validator
+from pydantic.json_schema import SkipJsonSchema
 from pydantic_core import PydanticCustomError
 
 from contracts.adapter.manifest import Manifest
@@ -35,6 +36,13 @@ from contracts.task.base_model import BaseModelSpec, NoSource
 from contracts.task.compatibility import MIN_PRIVATE_CLIP_NORM, Feature, find_conflict
 from contracts.task.compression import Compression, NoCompression
 from contracts.task.data import Data, ExampleRecord, get_label_shares, get_strata, is_builtin_kind
+from contracts.task.outer_optimiser import (
+    FORMAT_WITH_OPTIMISERS,
+    MomentumManifest,
+    NoOuterOptimiser,
+    OuterOptimiser,
+    OuterOptimiserError,
+)
 from contracts.task.privacy import SPARE_ROUNDS, VOTE_JOBS, DifferentialPrivacy
 from contracts.task.probes import NO_SCORES_NOTICE, Probes
 from contracts.task.training import BUILTIN_TRAINER, Training, can_average_shares, has_intercept
@@ -54,20 +62,6 @@ class UndescribedTaskError(InvalidTaskSpecError):
     def __init__(self, field: str, remedy: str) -> None:
         self.field = field
         super().__init__(f"{field}: {remedy}; hospitals read it before they decide")
-
-
-class NoOuterOptimiser(SpecModel):
-    """The only value that `outer_optimiser` may have."""
-
-    name: Literal["none"] = "none"
-    """No optimiser."""
-
-    @model_validator(mode="before")
-    @classmethod
-    def _refuse_optimisers(cls, value: object) -> object:
-        if isinstance(value, dict) and value.get("name", "none") != "none":
-            raise ValueError("outer optimisers were removed in release 0.3.0; delete this key")
-        return value
 
 
 class TaskSpec(SpecModel):
@@ -115,8 +109,8 @@ class TaskSpec(SpecModel):
     """Likewise, the default for the improvement below which the task stops early."""
     aggregation: AggregationRule
     """How a round's accepted proposals are combined."""
-    outer_optimiser: NoOuterOptimiser = NoOuterOptimiser()
-    """Has no effect. Specs that state it keep their digests."""
+    outer_optimiser: NoOuterOptimiser | SkipJsonSchema[OuterOptimiser] = NoOuterOptimiser()
+    """Has no effect. A spec of release 0.2.0 that names an optimiser opens, but cannot be trained."""
     compression: Compression = NoCompression()
     """The form in which proposals and inner updates are sent."""
 
@@ -129,6 +123,21 @@ class TaskSpec(SpecModel):
         if example is not None and data and data.labels and example.completion not in data.labels:
             raise ValueError("the example's completion must be one of the labels")
         return example
+
+    @field_validator("outer_optimiser", mode="before")
+    @classmethod
+    def _refuse_new_optimisers(cls, value: object, info: ValidationInfo) -> object:
+        name = value.get("name", "none") if isinstance(value, dict) else getattr(value, "name", "none")
+        if name != "none" and info.data.get("schema_version") != FORMAT_WITH_OPTIMISERS:
+            raise ValueError("outer optimisers were removed in release 0.3.0; delete this key")
+        return value
+
+    @model_validator(mode="after")
+    def _expect_momentum(self) -> Self:
+        if isinstance(self.outer_optimiser, OuterOptimiser):
+            # The model is frozen. Both classes serialize alike, so the digest stays.
+            vars(self)["manifest"] = MomentumManifest(tensors=self.manifest.tensors)
+        return self
 
     @model_validator(mode="after")
     def _check_compatibility(self) -> Self:
@@ -397,6 +406,11 @@ class TaskSpec(SpecModel):
         if not self.has_purpose:
             raise UndescribedTaskError("purpose", "say in one sentence what the model is for")
 
+    def require_trainable(self) -> None:
+        """Raise `OuterOptimiserError` if the task has an outer optimiser, so that it can only be read."""
+        if isinstance(self.outer_optimiser, OuterOptimiser):
+            raise OuterOptimiserError
+
     def assess_fault_tolerance(self, terms: Terms) -> tuple[int, str]:
         """Return how many dishonest networks the task's smallest round survives, and a sentence on that."""
         if not self.has_scores:
@@ -408,7 +422,9 @@ class TaskSpec(SpecModel):
 
         Raises:
             InvalidTermsError: A term is unknown or invalid, or the privacy budget does not cover the rounds.
+            OuterOptimiserError: The task has an outer optimiser.
         """
+        self.require_trainable()
         digests = {"spec_digest": self.digest, "initial_adapter_digest": self.initial_adapter_digest}
         terms = Terms.parse(self.default_terms | convert_nats(overrides) | digests)
         if self.max_rounds is not None and terms.rounds > self.max_rounds:

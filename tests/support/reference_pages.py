@@ -13,6 +13,7 @@ from typing import Any, Literal, get_args, get_origin
 
 import griffe
 from pydantic import BaseModel
+from pydantic.json_schema import SkipJsonSchema
 from pydantic_core import to_jsonable_python
 
 from contracts.protocol.terms import DEFAULT_TERMS, Terms
@@ -238,6 +239,8 @@ def render_pages() -> dict[Path, str]:
 
 
 def _list_models(annotation: object) -> Iterator[_Model]:
+    if SkipJsonSchema() in get_args(annotation):
+        return
     if isinstance(annotation, type) and issubclass(annotation, BaseModel):
         yield annotation
     for argument in get_args(annotation):

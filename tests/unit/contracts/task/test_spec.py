@@ -14,8 +14,8 @@ from contracts.task.adapter import Ia3, Lora, PTuning
 from contracts.task.base_model import BaseModelSpec
 from contracts.task.compression import NoCompression, QuantizedDelta
 from contracts.task.data import ChatData, ChoicesData, get_label_shares
+from contracts.task.outer_optimiser import NoOuterOptimiser
 from contracts.task.privacy import DifferentialPrivacy
-from contracts.task.spec import NoOuterOptimiser
 from contracts.task.training import Schedule, Training
 from tests.support.task_specs import document, task_spec
 
@@ -232,11 +232,6 @@ def test_every_change_changes_the_digest() -> None:
         ("aggregation", "median", "aggregation"),
         ("aggregation.rule", "median", "aggregation"),
         ("aggregation", {"rule": "trimmed_mean", "trim": 8}, "aggregation/trimmed_mean/trim"),
-        (
-            "outer_optimiser",
-            {"name": "momentum", "momentum_millionths": 1, "learning_rate_millionths": 1},
-            "outer_optimiser",
-        ),
         ("surprise", 1, "surprise"),
         ("training.surprise", 1, "training/surprise"),
     ],
