@@ -6,6 +6,7 @@ from operator import not_
 from typing import Self
 
 from pydantic import Field, model_validator
+from pydantic.json_schema import SkipJsonSchema
 
 from contracts.api.base import ResponseModel
 from contracts.api.models import TrivialComparison
@@ -24,7 +25,7 @@ from contracts.validation.ratios import (
     divide_sums,
     name_result,
 )
-from contracts.validation.risks import RiskCurves, RiskTable
+from contracts.validation.risks import Recalibration, RiskCurves, RiskTable
 from contracts.validation.statistics import (
     MAX_LOG_ODDS,
     Absence,
@@ -42,6 +43,8 @@ _DISPUTES = {
     "left out": "without a report that most networks contradict",
     "unresolved": "the networks disagree, and no majority tells who is right; the first interval spans both",
 }
+_SCALE_FREE_METRICS = ("auroc", "auprc", "prevalence")
+"""A recalibration keeps the order of the patients, and so these."""
 _RISK_RANGES = {
     **dict.fromkeys(("auroc", "auprc", "brier"), (0, 1)),
     "oe_ratio": (0, MAX_RATIO),
@@ -223,16 +226,40 @@ class Validation(ResponseModel):
     networks: dict[str, NetworkResult]
     subgroups: dict[str, dict[str, CohortResult]]
     cohort: CohortCounts | None
+    recalibration: SkipJsonSchema[Recalibration | None] = Field(None, exclude_if=not_)
+    """The consortium's recalibration in a file of release 0.2.0. No prediction or export applies it."""
+    recalibrated: SkipJsonSchema["Validation | None"] = Field(None, exclude_if=not_)
+    """The results after `recalibration`, as that release stored them."""
 
     @model_validator(mode="before")
     @classmethod
-    def _refuse_recalibrated(cls, fields: object) -> object:
-        if isinstance(fields, dict) and fields.get("recalibration"):
-            raise ValueError(
-                "its metrics assume a recalibration by release 0.2.0, which no longer applies: download it "
-                "again from an upgraded hub, or delete it"
+    def _separate_recalibrated(cls, fields: object) -> object:
+        """Read a recalibrated file of 0.2.0, so that the usual fields describe the model as it predicts.
+
+        That release stored the results without recalibration only for all patients together.
+        """
+        if not isinstance(fields, dict) or not fields.get("recalibration") or fields.get("recalibrated"):
+            return fields
+        if not fields.get("before_recalibration"):
+            raise ValueError("it has a recalibration, but lacks before_recalibration; download it again")
+        stored = cls.model_validate(fields | {"recalibration": None})
+        networks = {
+            name: each.model_copy(
+                update={
+                    "result": _keep_scale_free(each.result),
+                    "hospitals": _keep_each_scale_free(each.hospitals),
+                }
             )
-        return fields
+            for name, each in stored.networks.items()
+        }
+        return fields | {
+            "overall": fields["before_recalibration"],
+            "networks": networks,
+            "subgroups": {
+                column: _keep_each_scale_free(groups) for column, groups in stored.subgroups.items()
+            },
+            "recalibrated": stored,
+        }
 
     @classmethod
     def combine(cls, reports: Mapping[str, NetworkValidation], spec: TaskSpec | None = None) -> Self:
@@ -378,5 +405,20 @@ class Validation(ResponseModel):
         if not self.overall.metrics:
             cause = ", by the task's hospital_size" if self.has_noise else ""
             yield f"too few test patients or events for any metric{cause}: add hospitals that only validate"
-        elif any(metrics - each.metrics.keys() for _, each in self._list_cohorts()):
+        elif any(metrics - each.metrics.keys() for _, each in (self.recalibrated or self)._list_cohorts()):
             yield "-: too few patients or events for a value of its own; those shown count overall"
+        if change := self.recalibration:
+            yield (
+                f"release 0.2.0 recalibrated this model (log odds × {change.slope:.3f} "
+                f"{change.intercept:+.3f}), which predictions and exports do not apply"
+            )
+            yield "-: stored only after that recalibration; see `validation.recalibrated`"
+
+
+def _keep_scale_free(result: CohortResult) -> CohortResult:
+    metrics = {name: each for name, each in result.metrics.items() if name in _SCALE_FREE_METRICS}
+    return result.model_copy(update={"metrics": metrics, "curves": None})
+
+
+def _keep_each_scale_free(results: Mapping[str, CohortResult]) -> dict[str, CohortResult]:
+    return {name: _keep_scale_free(each) for name, each in results.items()}
