@@ -45,6 +45,8 @@ _SAMPLE_RATE, _MAX_BATCH_SIZE = 0.4, 4096
 _LANGUAGE_SAMPLE_RATE = 0.2
 """Half the time, for a sixth more noise."""
 _MIN_PRIVATE_STEPS = 10
+_TAGGER_SAMPLE_RATE, _TAGGER_STEPS, _PRIVATE_TAGGER_RANK = 0.1, 40, 4
+"""Ten steps a round leave a tagger undertrained. These take the same time, and need slightly more noise."""
 _REGRESSION_CLIP_NORM = 4.0
 """Spares most errors. If every gradient is clipped, a model learns the median instead of the mean."""
 _VOTE_CLIP_RATIO = 8
@@ -106,18 +108,26 @@ def recommend_settings(given: DraftSettings, hospital_size: int) -> dict[str, An
         "aggregation": {"rule": "weighted_mean"},
     }
     if get_setting(given, "adapter.method", method) in _LORA_METHODS:
-        settings["adapter"] |= {"rank": 16, "alpha": 2 * _get_number(given, "adapter.rank", 16)}
+        rank = _PRIVATE_TAGGER_RANK if given.get("privacy") and _get_tags(given).tags_words else 16
+        settings["adapter"] |= {"rank": rank, "alpha": 2 * _get_number(given, "adapter.rank", rank)}
     recommend = _recommend_for_language_model if is_language else _recommend_for_module
     settings = merge_settings(settings, recommend(merge_settings(settings, given), hospital_size))
     if given.get("privacy"):
-        max_rate = _LANGUAGE_SAMPLE_RATE if is_language else _SAMPLE_RATE
+        is_tagger = _get_tags(given).tags_words
+        module_rate = _TAGGER_SAMPLE_RATE if is_tagger else _SAMPLE_RATE
+        max_rate = _LANGUAGE_SAMPLE_RATE if is_language else module_rate
         settings = merge_settings(settings, _recommend_for_privacy(given, hospital_size, max_rate))
         if is_language:
             settings = merge_settings(settings, _recommend_for_private_language_model(given))
+        elif is_tagger:
+            steps = settings["training"]["steps"]
+            settings = merge_settings(settings, _recommend_for_private_tagger(given, steps))
         elif not given.get("model"):
             settings = merge_settings(settings, _recommend_for_private_scratch(given))
         elif get_setting(given, "data.labels"):
             settings["privacy"]["calibrated"] = True
+        if _is_regression(merge_settings(settings, given)):
+            settings["training"]["max_grad_norm"] = _REGRESSION_CLIP_NORM
     else:
         settings["training"]["inner_rounds"] = fit_inner_rounds(given, settings["training"]["inner_rounds"])
     if get_setting(given, "data.labels"):
@@ -172,6 +182,13 @@ def can_average_updates(given: DraftSettings) -> bool:
         Feature.COORDINATE_WISE: get_setting(given, "aggregation.rule") in COORDINATE_WISE_RULES,
     }
     return find_conflict(features) is None
+
+
+def _is_regression(given: DraftSettings) -> bool:
+    """Return whether a private task is a regression. A plugin's draft says so by being calibrated."""
+    tags = _get_tags(given)
+    is_number = tags.can_predict_number and not get_setting(given, "data.labels")
+    return is_number and (tags.is_tabular or bool(get_setting(given, "privacy.calibrated")))
 
 
 def _should_pool_intercepts(given: DraftSettings) -> bool:
@@ -345,15 +362,21 @@ def _recommend_for_private_language_model(given: DraftSettings) -> DraftSettings
     }
 
 
+def _recommend_for_private_tagger(given: DraftSettings, steps: int) -> DraftSettings:
+    """Keep a tagger from finding nothing, and divide a round's patients among more steps."""
+    share = _TAGGER_SAMPLE_RATE / _get_number(given, "privacy.sample_rate", _TAGGER_SAMPLE_RATE)
+    steps = max(steps, round(_TAGGER_STEPS * min(1, share)))
+    return {"training": {"steps": steps}, "privacy": {"calibrated": True}}
+
+
 def _recommend_for_private_scratch(given: DraftSettings) -> DraftSettings:
     """Keep a new model calibrated, and limit the harm of a proposal that the votes let through."""
     median = {"rule": "geometric_median", "iterations": 8, "smoothing": 1e-6, "clip_to_median": True}
     median |= {"weights": "size"} if _is_weighted(given) else {}
     is_median = get_setting(given, "aggregation.rule", median["rule"]) == median["rule"]
     predicts_risks = get_setting(given, "data.labels") or _get_tags(given).has_censoring
-    is_regression = _get_tags(given).is_tabular and not predicts_risks
+    is_regression = (_get_tags(given).is_tabular or _get_tags(given).has_history) and not predicts_risks
     return {
-        "training": {"max_grad_norm": _REGRESSION_CLIP_NORM} if is_regression else {},
         "privacy": {"calibrated": True if predicts_risks or is_regression else None},
         "aggregation": median if is_median else {},
     }

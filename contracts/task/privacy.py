@@ -85,8 +85,9 @@ class DifferentialPrivacy(SpecModel):
             A, it starts at the labels' mix. A patient's gradient gets the clip norm times the error
             of their prediction. Plain clipping shortens the gradients of rare labels most. This does not
             affect ε. A survival model's error is its martingale residual, weighted by the survival.
-            A table's regression instead clips its intercept separately, which keeps its mean right.
-            A completion's error is 1 − exp(−0.3 × its loss), which keeps an extraction from finding nothing.
+            A regression or a forecast instead clips its intercept separately, which keeps its mean right.
+            The error of a completion or of a text's tags is 1 − exp(−0.3 × its loss), in which the tag `O`
+            weighs a quarter. That keeps an extraction or a tagger from finding nothing.
     """
 
     unit: PrivacyUnit

@@ -171,8 +171,9 @@ class TaskSpec(SpecModel):
         if self.has_noisy_votes and self.privacy.max_votes < VOTE_JOBS:
             raise ValueError(f"privacy.max_votes must be 0, or {VOTE_JOBS} for each round")
         tags = self.data.tags
-        if self.privacy.calibrated and not (tags.generates_text or self.data.labels or tags.is_tabular):
-            raise ValueError("privacy.calibrated needs a causal language model, labels or a table")
+        is_known = tags.generates_text or self.data.labels or tags.is_tabular
+        if self.privacy.calibrated and self.has_earlier_format and not is_known:
+            raise ValueError("in this format, privacy.calibrated needs a language model, labels or a table")
         return self
 
     @model_validator(mode="after")

@@ -21,6 +21,7 @@ class Tags:
         is_tabular: The model is an MLP or linear, on z-scores, one-hot categories and missing indicators.
         has_censoring: The target is a duration, and `data.event` says whether the event ended it.
         has_history: The inputs include the target's past, so the trivial answer is its last value.
+        tags_words: The target is a tag for each word.
         stores_deltas: With the method `full`, an adapter holds differences from the base model.
         freezes_base_model: The method `full` trains only a new head.
         peft_task_type: The `task_type` with which PEFT loads an adapter.
@@ -34,6 +35,7 @@ class Tags:
     is_tabular: bool = False
     has_censoring: bool = False
     has_history: bool = False
+    tags_words: bool = False
     stores_deltas: bool = False
     freezes_base_model: bool = False
     peft_task_type: str | None = None
@@ -44,6 +46,11 @@ class Tags:
     def has_prompts(self) -> bool:
         """Whether its records are prompts with completions, to which a chat template can apply."""
         return self.record_format in ("conversation", "labelled-text")
+
+    @property
+    def can_predict_number(self) -> bool:
+        """Whether a task without labels may be a regression."""
+        return not (self.generates_text or self.has_censoring or self.tags_words)
 
 
 # Unlike that of a deep model, its honest update rarely overshoots on the records of other networks.
@@ -66,7 +73,7 @@ BUILTIN_TAGS: Mapping[str, Tags] = {
     "tabular-regression": replace(_TABULAR, metrics=("mse", "mae")),
     "tabular-survival": replace(_TABULAR, has_censoring=True, metrics=("c_index", "oe_ratio")),
     "text-classification": Tags(peft_task_type="SEQ_CLS"),
-    "token-classification": Tags(peft_task_type="TOKEN_CLS", metrics=("f1",)),
+    "token-classification": Tags(tags_words=True, peft_task_type="TOKEN_CLS", metrics=("f1",)),
 }
 """The kinds that every site has."""
 

@@ -3,6 +3,7 @@
 Shapes: B examples, T tokens, H hidden size.
 """
 
+import math
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -17,9 +18,12 @@ from torch import Tensor, nn
 from transformers import AutoTokenizer
 
 from contracts.spec_model import SpecModel
+from contracts.task import TaskSpec
 from contracts.task.adapter import Adapter
 from contracts.task.data import ModuleData, ShortName
+from contracts.task.defaults import get_setting
 from contracts.task.peft_config import PEFT_CONFIG_FILE
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError
 from tier_local.extras.kinds.frozen_blocks import FrozenBlockCache
 from tier_local.extras.kinds.pretrained import (
@@ -31,11 +35,12 @@ from tier_local.extras.kinds.pretrained import (
 from tier_local.learning.data.cells import parse_list, parse_text
 from tier_local.learning.data.disclosure import list_shared
 from tier_local.learning.data.records import InvalidRecordError, Record
-from tier_local.learning.kinds.base import ExportOptions, Inspection
+from tier_local.learning.kinds.base import DraftRequest, ExportOptions, Inspection
 from tier_local.learning.kinds.export_check import ExportMismatchError
 from tier_local.learning.kinds.facts import score_facts
 from tier_local.learning.kinds.features import TOKEN_BINS, fit_max_tokens
 from tier_local.learning.kinds.fields import FieldLayout
+from tier_local.learning.kinds.language.private_recipe import count_needed_patients
 from tier_local.learning.kinds.layers import PROBABILITIES, HiddenSizes, Mlp, save_onnx
 from tier_local.learning.kinds.metrics import compute_entity_metrics, count_entities
 from tier_local.learning.kinds.module import (
@@ -45,12 +50,14 @@ from tier_local.learning.kinds.module import (
     DraftDefaults,
     Fields,
     ModuleKind,
+    ModuleModel,
 )
+from tier_local.learning.kinds.sample import Sample
 from tier_local.learning.models.auto_class import load_config
 from tier_local.learning.models.model_files import copy_companion_files
 from tier_local.learning.models.model_size import get_context_length
 from tier_local.learning.training.attached_adapter import AttachedAdapter
-from tier_local.learning.training.task_model import Scores
+from tier_local.learning.training.task_model import FACTS_ERROR_PER_NAT, Scores
 
 _TEXT_COLUMNS = ("text", "sentence", "sequence", "note_text")
 _CALL = """tokenizer = transformers.AutoTokenizer.from_pretrained(".")
@@ -60,6 +67,12 @@ _PROBE = "Is 38.5 °C a Fever? "
 _DEFAULT_TOKENS = 2046
 _RESERVED_POSITIONS = 2
 """RoBERTa and ESM number their positions from 2."""
+_OUTSIDE, _OUTSIDE_WEIGHT = "O", 0.25
+"""Noise leaves a private tagger so unsure that at equal weights, this tag is nearly always the likeliest."""
+_MIN_ENTITY_PATIENTS = 1000
+"""At ε = 8."""
+_RECORDS_PER_STEP = 8
+"""Of one patient, in a drafted task."""
 
 
 class TextOptions(SpecModel):
@@ -260,6 +273,14 @@ class TokenClassification(_FineTuned[TagOptions]):
             )
         return {**super().calibrate(data, rows, model_folder), "tags": tags}
 
+    @classmethod
+    def require_data(cls, request: DraftRequest) -> None:
+        """Also refuse a private task in which too few patients have an entity."""
+        quiet = replace(request, warn=lambda _: None)
+        sample = Sample(quiet, cls.defaults.inputs, cls.defaults.target, has_labels=False)
+        if request.epsilon is not None:
+            _require_entities(sample, request.patients or sample.patients, request.epsilon)
+
     @staticmethod
     def _read_text(fields: Fields, column: str) -> str:
         return " ".join(_parse_words(fields, column))
@@ -288,6 +309,21 @@ class TokenClassification(_FineTuned[TagOptions]):
     def build_model(self) -> nn.Module:
         """Return the base model with a new tagging head."""
         return load_encoder(self.model_folder, self._auto_class, self.options.tags)
+
+    def load_model(self, spec: TaskSpec, compute: ComputeOptions) -> ModuleModel:
+        """In a calibrated task, let DP-SGD scale each gradient by its error, and favor entities."""
+        model = super().load_model(spec, compute)
+        if spec.is_calibrated:
+            model.training_loss, model.error_per_nat = self._compute_weighted_loss, FACTS_ERROR_PER_NAT
+        return model
+
+    def _compute_weighted_loss(self, outputs: Tensor, targets: Tensor) -> Tensor:
+        # A sum, so that a missed entity is as large an error in a long text as in a short one.
+        weights = outputs.new_tensor([_OUTSIDE_WEIGHT if tag == _OUTSIDE else 1 for tag in self.options.tags])
+        losses = nn.functional.cross_entropy(
+            outputs.flatten(0, 1), targets.flatten(), weights, reduction="none"
+        )
+        return losses.view_as(targets).sum(dim=1)
 
     def count_labels(self, examples: Sequence[ArrayExample]) -> NDArray[np.int64]:
         """Count the words with each tag."""
@@ -395,6 +431,30 @@ class EmbeddingClassification(_SequenceClassifier[EmbeddingOptions]):
         model = self.build_model()
         model.head = super().load_export(options, folder)
         return model
+
+
+def _require_entities(sample: Sample, patients: int, epsilon: float) -> None:
+    """Raise `InvalidInputError` if the noise would leave a tagger with little or nothing to find."""
+    tags = get_setting(sample.section, "options.tags")
+    outside, has_entity = {_OUTSIDE}, []
+    if isinstance(tags, list | tuple) and _OUTSIDE in tags:
+        outside.add(str(tags.index(_OUTSIDE)))
+    for row in sample.rows:
+        with suppress(InvalidRecordError):
+            has_entity.append(not outside.issuperset(_parse_words(row, sample.section["target"])))
+    if not any(has_entity):
+        # The draft fails later, for lack of usable records or of a second tag.
+        return
+    # The sample has one record of each patient.
+    share = 1 - (1 - float(np.mean(has_entity))) ** min(_RECORDS_PER_STEP, sample.records / sample.patients)
+    if share * patients < (needed := count_needed_patients(epsilon, _MIN_ENTITY_PATIENTS)):
+        raise InvalidInputError(
+            f"with differential privacy at ε = {epsilon:g}, a tagger needs about {needed:,} patients with an "
+            f"entity in all hospitals together. That takes about {math.ceil(needed / share):,} patients like "
+            f"these, but there are {patients:,}, from whom the model would learn to find too little. If the "
+            "hospitals have more than this sample, state their number with --patients. Otherwise add "
+            "hospitals, or pass --no-private (in Python, private=False)"
+        )
 
 
 def _get_token_limit(folder: Path) -> int:

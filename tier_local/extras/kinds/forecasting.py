@@ -21,8 +21,10 @@ from pydantic import Field
 from torch import Tensor, nn
 
 from contracts.spec_model import SpecModel
+from contracts.task import TaskSpec
 from contracts.task.data import ModuleData
 from contracts.task.dictionary import Column
+from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError
 from tier_local.learning.data.cells import MAX_MAGNITUDE, parse_cell, parse_list, parse_number
 from tier_local.learning.data.dictionary import CellReader
@@ -40,6 +42,7 @@ from tier_local.learning.kinds.module import (
     DraftDefaults,
     Fields,
     ModuleKind,
+    ModuleModel,
     collate,
     parse_options,
 )
@@ -47,6 +50,8 @@ from tier_local.learning.training.task_model import TRIVIAL, Scores
 
 _Array = NDArray[np.float64]
 _WINDOW_BINS = Bins([10, 100, 1000, 10_000])
+_MAX_INDEPENDENT_WINDOWS = 100
+"""The part of the error that all of a patient's windows share does not average out."""
 
 
 class ForecastWindow(SpecModel):
@@ -182,6 +187,18 @@ class Forecasting(ModuleKind[ForecastingOptions]):
     def build_model(self) -> nn.Module:
         """Return a model that starts as the last-value forecast."""
         return Forecaster([self.options.features[column] for column in self.data.columns], self.options)
+
+    def load_model(self, spec: TaskSpec, compute: ComputeOptions) -> ModuleModel:
+        """In a calibrated task, give a series' gradient the scale of a table row's."""
+        model = super().load_model(spec, compute)
+        if spec.is_calibrated:
+            model.training_loss = self._compute_scaled_loss
+        return model
+
+    def _compute_scaled_loss(self, outputs: Tensor, targets: Tensor) -> Tensor:
+        # The errors of W windows average to 1 / √W of one, which the noise would drown.
+        windows_B = (~targets.isnan()).sum(dim=1).clamp(max=_MAX_INDEPENDENT_WINDOWS)
+        return windows_B.sqrt() * self.nll(outputs, targets)
 
     def forward(self, model: nn.Module, inputs: Tensor) -> Tensor:
         """Return the forecasts, `(B, W)`. Those for padding are arbitrary."""

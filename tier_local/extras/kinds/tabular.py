@@ -378,13 +378,6 @@ class TabularRegression(Tabular[RegressionOptions]):
         """Return a model that starts by predicting the mean."""
         return TabularModel(list(self._features.values()), self.options.hidden_sizes, self._target_scale)
 
-    def load_model(self, spec: TaskSpec, compute: ComputeOptions) -> ModuleModel:
-        """Also name the intercept, if the task is calibrated."""
-        model = super().load_model(spec, compute)
-        if spec.is_calibrated and isinstance(module := model.adapter.module, TabularModel):
-            (model.intercept,) = module.list_intercepts()
-        return model
-
     def nll(self, outputs: Tensor, targets: Tensor) -> Tensor:
         """Return the Gaussian negative log-likelihood, without its constant."""
         return ((outputs - targets) / self.options.loss_scale).square() / 2

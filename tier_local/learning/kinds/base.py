@@ -210,7 +210,7 @@ class DraftRequest:
         earlier_task: The task whose model is continued, if it is known.
         delta: The δ of a private task, if the user has chosen it.
         is_invented: Whether the user has stated that the rows describe nobody.
-        epsilon: The ε of a private task whose adapter the kind may choose, in place of `freeze_a`.
+        epsilon: The ε of a private task whose adapter the kind may choose, and whose size it may refuse.
         patients: Those of all hospitals together, if they are not the sample's.
     """
 

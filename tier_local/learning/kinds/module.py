@@ -9,35 +9,32 @@ from abc import abstractmethod
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar, Generic, Literal, TypeVar
 
 import numpy as np
 import torch
 from numpy.typing import ArrayLike, NDArray
-from pydantic import BaseModel, FiniteFloat, ValidationError
+from pydantic import BaseModel, ValidationError
 from safetensors.torch import load_model, save_model
 from torch import Tensor, nn
 from torch.nn.utils.rnn import pad_sequence
 
 from collegium.common.system.files import atomic_write
 from contracts.adapter.manifest import Tensors
-from contracts.errors import ProtocolError
-from contracts.sanitize import describe_validation_error, sanitize_line
+from contracts.sanitize import describe_validation_error
 from contracts.spec_model import SpecModel
 from contracts.task import TaskSpec
 from contracts.task.adapter import Adapter, FullFineTuning
 from contracts.task.compatibility import Feature, find_conflict
-from contracts.task.data import ModuleData, get_label_shares
-from contracts.task.defaults import DraftSettings, merge_settings
+from contracts.task.data import ModuleData, get_label_shares, is_builtin_kind
+from contracts.task.defaults import DraftSettings
 from contracts.task.draft import Draft
 from tier_local.common.compute import ComputeOptions
 from tier_local.common.devices import upload
 from tier_local.common.errors import (
     InvalidInputError,
     PluginError,
-    as_invalid_input,
     is_out_of_memory,
     redact_error,
 )
@@ -48,12 +45,12 @@ from tier_local.learning.data.records import InvalidRecordError, Record, RecordR
 from tier_local.learning.data.row_files import RowFile
 from tier_local.learning.kinds.base import DraftRequest, EncodedDataset, ExportOptions, Inference, TaskKind
 from tier_local.learning.kinds.export_check import reloading, require_same_outputs
-from tier_local.learning.kinds.features import round_to_two_digits
 from tier_local.learning.kinds.fields import FieldLayout
 from tier_local.learning.kinds.layers import ONNX_FILE, Mlp, OnnxModule
 from tier_local.learning.kinds.metrics import compute_classification_metrics, decode_logits, score_logits
 from tier_local.learning.kinds.model_card import write_model_card
-from tier_local.learning.kinds.sample import Sample, parse_data
+from tier_local.learning.kinds.module_draft import Drafter
+from tier_local.learning.kinds.sample import Sample
 from tier_local.learning.models.model_files import WEIGHTS_FILE, copy_licences
 from tier_local.learning.training.attached_adapter import AttachedAdapter, ModuleWeights, WeightsWithShares
 from tier_local.learning.training.label_offsets import adjust_logits, compute_offsets, with_offsets
@@ -63,12 +60,11 @@ from tier_local.learning.training.token_budget import EVALUATION_SCALE, TokenBud
 
 IGNORE_INDEX = -100
 """Pads integer arrays. PyTorch's losses skip targets with this value."""
-_TOLERANCE_SHARE = 0.05
-"""The share of a naive prediction's loss by which an accepted proposal may raise the loss."""
-_MIN_IMPROVEMENT_SHARE = 0.002
 _MIN_LOG_PROBABILITY = -60.0
 _MAX_SHARED_PASS_WEIGHTS = 100_000
 """With more, the padding of a shared pass of DP-SGD costs more time than sharing saves."""
+_INTERCEPT_RATE, _MAX_INTERCEPT_RATE_FACTOR = 0.5, 20.0
+"""The learning rate of a drafted table's intercept, and the most by which it exceeds a plugin task's."""
 
 Fields = Mapping[str, Any]
 """A record's JSON values by column name. A missing value is None."""
@@ -150,6 +146,7 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
     options_type: ClassVar[type[BaseModel]] = SpecModel
     base_model: ClassVar[Literal["required", "optional", "none"]] = "none"
     defaults = DraftDefaults()
+    _has_labels: ClassVar[bool] = False
 
     def __init__(self, data: ModuleData, model_folder: Path | None) -> None:
         self.check_task(data, model_folder)
@@ -231,7 +228,7 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
         return ModuleWeights(model)
 
     def get_output_bias(self, model: nn.Module) -> Tensor | None:
-        """Return the logits' bias, whose layer an export calibrates. With None, it looks for that layer."""
+        """Return the logits' bias or the intercept, for exports and DP-SGD. With None, they look for it."""
         # The built-in models that have an `Mlp` end with it.
         heads = (each for each in model.modules() if isinstance(each, Mlp))
         return next((head[-1].get_parameter("bias") for head in heads), None)
@@ -277,7 +274,7 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
         """Raise `InvalidInputError` if the task's base model, labels or columns do not fit the kind."""
         if cls.base_model == ("required" if model_folder is None else "none"):
             raise InvalidInputError(f"{data.kind} takes {'no' if model_folder else 'a'} base model (--model)")
-        if issubclass(cls, Classifier) != (data.labels is not None):
+        if cls._has_labels != (data.labels is not None):
             raise InvalidInputError(f"{data.kind} {'takes no' if data.labels else 'needs'} data.labels")
         if cls.defaults.inputs and len(data.inputs) != 1:
             raise InvalidInputError(f"{data.kind} takes one input column; name it with --column inputs=NAME")
@@ -293,8 +290,8 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
         """Choose the columns and labels, `calibrate` the options, and try one backward pass."""
         return Drafter(cls, request.model_folder).suggest(request)
 
-    def _try_sample(self, draft: Draft, rows: Sequence[Fields], rejected: Counter[str]) -> float:
-        """Encode a sample, run a backward pass, and return the loss of a naive prediction."""
+    def _try_sample(self, draft: Draft, rows: Sequence[Fields], rejected: Counter[str]) -> tuple[float, bool]:
+        """Encode a sample, run a backward pass, and return `baseline_nats` and `has_intercept` of `Trial`."""
         data, reader, examples = self.data, RecordReader(self.data), []
         for row in map(dict, rows):
             if data.labels:
@@ -316,7 +313,8 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
                 f"a naive prediction has a loss of {baseline_nats:.3g}, but votes compare only losses "
                 f"between 0 and {MAX_LOSS_NATS:g} nats; check the scales of the inputs and the target"
             )
-        return baseline_nats
+        is_number = not data.labels and all(each.target.size == 1 for each in examples)
+        return baseline_nats, is_number and _find_output_bias(self, model.adapter.module) is not None
 
     def detect_layout(self, file: RowFile, columns: Mapping[str, str]) -> FieldLayout:
         """Find the task's columns, and the patient's."""
@@ -490,6 +488,7 @@ class Classifier(ModuleKind[OptionsT]):
     """A kind whose target is one of `data.labels`, and whose model returns one logit for each of them."""
 
     proportions = ("accuracy",)
+    _has_labels = True
 
     @property
     def labels(self) -> Sequence[str]:
@@ -524,104 +523,6 @@ class Classifier(ModuleKind[OptionsT]):
         return math.log(len(self.labels))
 
 
-class Trial(BaseModel):
-    """The result of trying a kind on a sample: the settings that the kind chooses, besides its columns.
-
-    Attributes:
-        options: The task's `data.options`.
-        method: The adapter's method.
-        training: The optimizer's settings, the epochs and the batch size.
-        baseline_nats: The loss of a naive prediction.
-        rejected: The number of unusable records, by reason.
-    """
-
-    options: dict[str, Any]
-    method: Literal["lora", "full"]
-    training: dict[Literal["learning_rate", "adam_epsilon", "epochs", "batch_size"], int | FiniteFloat]
-    baseline_nats: FiniteFloat = 0
-    rejected: dict[str, int] = {}
-
-    def apply(self, settings: DraftSettings) -> dict[str, Any]:
-        """Return a draft's settings with the kind's choices."""
-        data = settings["data"] | {"options": self.options}
-        return merge_settings(settings, {"adapter": {"method": self.method}, "training": self.training}) | {
-            "data": data
-        }
-
-
-class Drafter:
-    """Drafts a task of a `ModuleKind`. `suggest` reads the files; only the other methods run the kind's code.
-
-    Every method raises `InvalidInputError` if the data does not fit the kind.
-    """
-
-    def __init__(self, kind: type[ModuleKind[Any]], model_folder: Path | None) -> None:
-        self._kind, self._model_folder = kind, model_folder
-
-    def suggest(self, request: DraftRequest) -> DraftSettings:
-        """Return the settings that suit a sample of the data."""
-        if request.freeze_a:
-            raise InvalidInputError("--freeze-a is for causal language models")
-        inputs, targets, has_labels = self.describe_columns()
-        sample = Sample(request, inputs, targets, has_labels=has_labels)
-        options = sample.calibrate(partial(self.derive_options, sample.section))
-        sampled = {"hospital_size": sample.records, "columns": sample.columns, "data": sample.section}
-        trial = self.try_sample(
-            merge_settings(request.settings, sampled),
-            options,
-            sample.rows,
-            is_private_scratch=request.is_private and request.model_folder is None,
-        )
-        if request.settings.get("plugin"):
-            # Its code has seen the rows since, and may have changed the options.
-            sample.refuse_rare_values(trial.options, chosen=sample.section.get("options"))
-        tried = Counter({reason: count // request.copies for reason, count in trial.rejected.items()})
-        for reason, count in (sample.rejected + tried).most_common():
-            request.warn(f"at least {count} record(s) would be rejected: {sanitize_line(reason)}")
-        return trial.apply(sampled) | {
-            "patients": sample.patients,
-            # That of a classifier follows the draft's training settings.
-            "tolerance": None if has_labels else round_to_two_digits(_TOLERANCE_SHARE * trial.baseline_nats),
-            "min_improvement": round_to_two_digits(_MIN_IMPROVEMENT_SHARE * trial.baseline_nats),
-        }
-
-    def describe_columns(self) -> tuple[Sequence[str] | None, Sequence[str], bool]:
-        """Return the usual names of the input and the target column, and whether the target is a label."""
-        return self._kind.defaults.inputs, self._kind.defaults.target, issubclass(self._kind, Classifier)
-
-    def derive_options(self, section: DraftSettings, rows: Sequence[Fields]) -> Fields:
-        """Check a draft's `data` section, and return the options that the kind derives from the rows."""
-        self._kind.check_task(data := parse_data(section), self._model_folder)
-        try:
-            return self._kind.calibrate(data, rows, self._model_folder)
-        except InvalidRecordError as error:
-            raise InvalidInputError(f"the records do not fit {data.kind}: {error}") from None
-
-    def try_sample(
-        self, settings: DraftSettings, derived: Fields, rows: Sequence[Fields], *, is_private_scratch: bool
-    ) -> Trial:
-        """Set the kind up with the derived options and the user's, and run one backward pass on the rows."""
-        options = {**(self._kind.defaults.private_options if is_private_scratch else {}), **derived}
-        for key, value in parse_data(settings["data"]).options.items():
-            is_table = isinstance(value, dict) and isinstance(options.get(key), dict)
-            options[key] = options[key] | value if is_table else value
-        kind = self._kind(parse_data(settings["data"] | {"options": options}), self._model_folder)
-        # An instance can adapt them to its base model.
-        defaults, rejected = kind.defaults, Counter[str]()
-        rate = defaults.private_learning_rate if is_private_scratch else defaults.learning_rate
-        trial = Trial(
-            options=kind.options.model_dump(mode="json", exclude_none=True),
-            method="lora" if defaults.use_lora else "full",
-            training={"learning_rate": rate, "epochs": defaults.epochs, "batch_size": defaults.batch_size},
-        )
-        if defaults.adam_epsilon is not None and not is_private_scratch:
-            trial.training["adam_epsilon"] = defaults.adam_epsilon
-        with as_invalid_input(ProtocolError):
-            trial.baseline_nats = kind._try_sample(Draft.parse(trial.apply(settings)), rows, rejected)
-        trial.rejected = rejected
-        return trial
-
-
 class ModuleModel(TaskModel[ArrayExample]):
     """The model of a `ModuleKind` on one device. In `backward`, any `training_loss` replaces `nll`."""
 
@@ -644,8 +545,11 @@ class ModuleModel(TaskModel[ArrayExample]):
             self.adapter = kind.attach(module, spec.adapter)
             # Only now, because PEFT trains a copy of the head.
             self.calibrated_bias = _require_output_bias(kind, module) if has_risks else None
+            if spec.is_calibrated and not has_risks and spec.data.tags.can_predict_number:
+                self.intercept = _require_output_bias(kind, module)
             if spec.training.averages_label_shares and self.output_bias is not None:
                 self.adapter = WeightsWithShares(module, self.output_bias)
+        self._set_plugin_intercept_rate(spec)
         if sum(each.numel() for each in module.parameters()) <= _MAX_SHARED_PASS_WEIGHTS:
             self.per_example_layers = kind.list_per_example_layers(module)
         self._batch_norms: list[nn.Module] = []
@@ -659,6 +563,13 @@ class ModuleModel(TaskModel[ArrayExample]):
         if conflict := find_conflict(spec.features | features):
             raise InvalidInputError(str(conflict))
         self.adapter.module.eval()
+
+    def _set_plugin_intercept_rate(self, spec: TaskSpec) -> None:
+        """Let a plugin's intercept reach the hospitals' mean in few steps, from wherever it starts."""
+        if not is_builtin_kind(spec.data.kind):
+            factor = min(max(1, _INTERCEPT_RATE / spec.training.learning_rate), _MAX_INTERCEPT_RATE_FACTOR)
+            parameters = self.adapter.parameters.items()
+            self.rate_factors = {name: factor for name, each in parameters if each is self.intercept}
 
     def backward(self, batch: Sequence[ArrayExample], weights_B: NDArray[np.float64]) -> Tensor:
         """Accumulate the gradient of the weighted sum of `nll`, and return each example's loss."""
@@ -767,17 +678,22 @@ def start_at_label_shares(kind: ModuleKind[Any], model: nn.Module) -> None:
         bias.data = bias.new_tensor([round(math.log(share), 3) for share in shares])
 
 
-def _require_output_bias(kind: ModuleKind[Any], model: nn.Module) -> Tensor:
-    # A survival model has one output, the log hazard ratio.
+def _find_output_bias(kind: ModuleKind[Any], model: nn.Module) -> Tensor | None:
+    # A survival model has one output, the log hazard ratio, and so has a regression.
     shape = (len(kind.data.labels) if kind.data.labels else 1,)
     # A wrong guess costs accuracy but no privacy, because the gradient's norm is limited in any case.
     guesses = (each for name, each in reversed(list(model.named_parameters())) if name.endswith("bias"))
     if (bias := kind.get_output_bias(model)) is None:
         bias = next((each for each in guesses if each.shape == shape), None)
-    if bias is None or bias.shape != shape or not bias.requires_grad:
+    return bias if bias is not None and bias.shape == shape and bias.requires_grad else None
+
+
+def _require_output_bias(kind: ModuleKind[Any], model: nn.Module) -> Tensor:
+    if (bias := _find_output_bias(kind, model)) is None:
         raise InvalidInputError(
-            f"the model of {kind.data.kind} has no trainable bias with one value per label; add one to its "
-            "last layer, or set privacy.calibrated = false, which makes the risks of rare labels too low"
+            f"the model of {kind.data.kind} has no trainable bias with one value per output; add one to its "
+            "last layer, or set privacy.calibrated = false, which makes rare labels' risks and the mean of a "
+            "skewed target too low"
         )
     return bias
 

@@ -31,6 +31,7 @@ from contracts.task.draft import WAIVER_NOTICE, Draft
 from contracts.task.probes import NO_SCORES_NOTICE
 from contracts.task.proposal import get_proposal_format
 from contracts.task.spec import PLACEHOLDER_NAME
+from contracts.task.tags import get_tags
 from contracts.task.training import BUILTIN_TRAINER, MIN_MASKING_SITES
 from contracts.validation.precision import (
     DEFAULT_NETWORKS,
@@ -211,7 +212,8 @@ def draft(
     is_default = private is None and epsilon is None
     require_valid_numbers(rounds, epsilon, delta, patients)
     epsilon = choose_epsilon(private, epsilon, delta)
-    has_own_adapter = bool(kind or blocks or config or freeze_a or start or public_texts)
+    is_tagger = get_tags(kind or DEFAULT_KIND).tags_words
+    has_own_adapter = bool((kind and not is_tagger) or blocks or config or freeze_a or start or public_texts)
     if epsilon and model and not (kind or blocks or config):
         # Noise would drown the gradients of a larger adapter, where a small one can learn the task.
         freeze_a |= start is None or (isinstance(start.settings, Lora) and start.settings.freeze_a)
@@ -312,6 +314,7 @@ def draft(
         suggest = load_drafter(kind or DEFAULT_KIND, folder, installed)
         settings = merge_settings(settings, suggest(replace(request, settings=settings, model_folder=folder)))
         sampled = settings.pop("patients", settings["hospital_size"])
+        calibrated = settings.pop("calibrated", None)
         settings["hospital_size"] = _choose_hospital_size(settings["hospital_size"], request)
         if start is not None:
             settings = _continue_from(start, settings, warn, freeze_a=freeze_a)
@@ -322,6 +325,7 @@ def draft(
             settings = _order_labels(settings, positive_label, warn)
         if epsilon is not None:
             settings = _add_privacy(settings, cache, request, epsilon)
+            settings = merge_settings(settings, {"privacy": {"calibrated": calibrated}})
         if private_start and epsilon and model and not freeze_a:
             settings["training"]["learning_rate"] = private_start.training.learning_rate
         elif epsilon and model and not freeze_a:

@@ -172,9 +172,9 @@ def _clip_apart(model: TaskModel[Any], gradients: Sequence[Tensor], clip_norm: f
         (each is model.intercept, x)
         for each, x in zip(model.adapter.list_trainable(), gradients, strict=True)
     ]
-    norms_B = vector_norm(
-        torch.cat([each.flatten(1) for is_bias, each in pairs if not is_bias], dim=1), dim=1
-    )
+    # A plugin's model may have a weight without dimensions, or no weight but the intercept.
+    rest = [(0 * each if is_bias else each).reshape(len(each), -1) for is_bias, each in pairs]
+    norms_B = vector_norm(torch.cat(rest, dim=1), dim=1)
     factors_B = (math.sqrt(1 - _INTERCEPT_SHARE**2) * clip_norm / norms_B).clamp(max=1)
     return [
         (each / _MAX_ERROR).clamp(-1, 1) * _INTERCEPT_SHARE * clip_norm

@@ -34,6 +34,8 @@ LOSS, LOG_ODDS = "loss_nats", "log_odds"
 """The score that every example has, and the one that it also has in a task with two labels."""
 TRIVIAL, RESIDUAL = "trivial", "residual"
 """The trivial prediction's score in `get_round_metric`, and a regression's target minus that prediction."""
+FACTS_ERROR_PER_NAT = 0.3
+"""An output with facts spreads its gradient over a few uncertain tokens, and an empty one over one."""
 ProgressCallback = Callable[[int, int], None]
 """Called with `(done, total)` after every step or batch and before every micro-batch. May raise."""
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 import pytest
@@ -13,14 +14,17 @@ import collegium
 from contracts.aggregation import Contribution, aggregate
 from contracts.errors import InvalidTaskSpecError
 from deploy.consortium.poison import poison_adapter
+from tests.integration.tier_local.learning.kinds.test_conformance import POISSON
 from tests.integration.tier_local.privacy.test_dp_sgd import sum_gradients
 from tests.support import kind_data
 from tests.support.exports import run_onnx
 from tests.support.kind_data import Rows
+from tests.support.plugins import make_kind_wheel
 from tests.support.task_specs import changed
 from tests.support.workers import ignore
 from tier_local.common.compute import ComputeOptions
 from tier_local.common.errors import InvalidInputError
+from tier_local.learning.kinds.base import AnyKind
 from tier_local.learning.kinds.module import ArrayExample, collate
 from tier_local.learning.tasks.check import load_records
 from tier_local.learning.training.learner import Learner
@@ -211,10 +215,108 @@ def test_a_plugins_model_needs_a_bias_for_its_logits(
     Learner(kind, task.update(privacy={"calibrated": False}).spec, ComputeOptions(threads=1))
 
 
-def test_a_forecast_cannot_be_calibrated() -> None:
-    spec = collegium.draft(kind_data.make_series(100), kind="forecasting").spec
+def make_jumps(count: int, readings: int, seed: int) -> Rows:
+    """Return series that mostly stay level, and rise by 0.3 a step on average."""
+    random, shape = np.random.default_rng(seed), (count, readings)
+    series = np.cumsum(random.exponential(size=shape) * (random.random(shape) < 0.3), axis=1)
+    return [{"patient_id": at, "values": values} for at, values in enumerate(series.round(3).tolist())]
+
+
+def train(task: collegium.Task, kind: AnyKind, rows: Rows) -> list[float]:
+    """Train at one hospital for all of the task's rounds, and return the first output for each row."""
+    learner = Learner(kind, task.spec, ComputeOptions(threads=1))
+    examples = kind.encode(load_records(kind, rows)).examples
+    tensors, patients = learner.model.adapter.extract(), [[at] for at in range(len(examples))]
+    for number in range(1, task.terms.rounds + 1):
+        tensors = learner.train(tensors, examples, "", number, ignore, patients=patients).tensors
+    outputs, _ = learner.model.collect_outputs(tensors, examples, ignore)
+    return [float(each.flatten()[0]) for each in outputs]
+
+
+def test_a_forecast_learns_the_mean_of_skewed_changes() -> None:
+    task = collegium.draft(rows := make_jumps(500, 9, 1), kind="forecasting")
+    last, target = np.array([row["values"][-2:] for row in rows]).T
+    changes = train(task, task.load_kind(), rows) - last
+    assert changes.mean() == pytest.approx((target - last).mean(), rel=0.3)
+
+
+def test_long_series_have_gradients_as_long_as_short_ones() -> None:
+    task = collegium.draft(make_jumps(100, 9, 1), kind="forecasting").update(data={"dictionary": None})
+    random, spreads = np.random.default_rng(1), []
+    for readings in (9, 108):
+        walks = random.normal(size=(100, readings)).cumsum(axis=1).tolist()
+        learner, examples = load(task, [{"patient_id": at, "values": each} for at, each in enumerate(walks)])
+        spreads.append(np.std([sum_gradients(learner, [[each]], clip_norm=4)[-1] for each in examples]))
+    assert spreads[1] == pytest.approx(spreads[0], rel=0.25)
+
+
+def test_a_forecast_of_an_earlier_format_is_clipped_as_before() -> None:
+    task = collegium.draft(kind_data.make_series(100), kind="forecasting")
     with pytest.raises(InvalidTaskSpecError, match=r"privacy\.calibrated"):
-        changed(spec, privacy=spec.privacy.model_dump() | {"calibrated": True})
+        changed(task.spec, schema="collegium.task/3")
+    model = load(task.update(privacy={"calibrated": False}), kind_data.make_series(10))[0].model
+    assert (model.intercept, model.training_loss, model.rate_factors) == (None, None, {})
+
+
+def draft_plugin(code: str, rows: Rows, folder: Path) -> collegium.Task:
+    (wheel := folder / "own.whl").write_bytes(make_kind_wheel(code.replace("PoissonRegression", "Kind")))
+    return collegium.draft(rows, plugin=wheel, kind="own", model_cache=folder, warn=ignore)
+
+
+def make_counts(count: int) -> Rows:
+    """Return counts whose mean is 3.3, and whose median is 2."""
+    random = np.random.default_rng(1)
+    pairs = zip(random.normal(size=count), random.poisson(2 * random.lognormal(size=count)), strict=True)
+    return [{"patient_id": at, "x": float(x), "target": int(y)} for at, (x, y) in enumerate(pairs)]
+
+
+@pytest.mark.usefixtures("forked_kinds")
+def test_a_plugins_regression_learns_the_mean_of_a_skewed_target(tmp_path: Path) -> None:
+    task = draft_plugin(POISSON.read_text(), rows := make_counts(400), tmp_path)
+    predicted = np.exp(train(task, task.load_own_kind(), rows)).mean()
+    assert predicted == pytest.approx(np.mean([row["target"] for row in rows]), rel=0.25)
+    model = load(task, rows[:10])[0].model
+    assert model.intercept is model.adapter.parameters["0.bias"]
+    assert model.rate_factors == {"0.bias": 20}
+
+
+@pytest.mark.usefixtures("forked_kinds")
+def test_a_plugin_without_an_intercept_is_clipped_to_one_length(tmp_path: Path) -> None:
+    code = POISSON.read_text().replace("inputs), 1)", "inputs), 1, bias=False)")
+    spec = draft_plugin(code, make_counts(100), tmp_path).spec
+    assert (spec.is_calibrated, spec.training.max_grad_norm) == (False, 0.1)
+
+
+def draft_tagger(rows: Rows, folder: Path, **options: Any) -> collegium.Task:
+    base = kind_data.save_tiny_encoder(folder / "base")
+    options = {"private": True, "one_row_per_person": True, "warn": ignore} | options
+    return collegium.draft(rows, base, kind="token-classification", model_cache=folder / "cache", **options)
+
+
+@pytest.mark.parametrize("is_calibrated", [True, False])
+def test_a_few_missed_entities_outweigh_many_sentences_without_any(is_calibrated, tmp_path):
+    task = draft_tagger(rows := kind_data.make_sentences(40), tmp_path, invented=True)
+    learner, examples = load(task.update(privacy={"calibrated": is_calibrated}), [*rows[::2], *rows[1:6:2]])
+    head = learner.model.adapter.module.classifier
+    outside = torch.tensor([tag == "O" for tag in task.spec.data.options["tags"]])
+    head.weight.data.zero_()
+    head.bias.data = torch.where(outside, 0.96, 0.02).log()
+    sum_gradients(learner, [[each] for each in examples], clip_norm=0.1)
+    assert (head.bias.grad[outside] > 0) == is_calibrated
+
+
+@pytest.mark.parametrize("tags", [None, ["B-Disease", "I-Disease", "O"]])
+def test_a_private_tagger_needs_enough_patients_with_an_entity(tags, tmp_path):
+    rows, options = kind_data.make_sentences(100), tags and {"tags": tags}
+    if tags:
+        rows = [row | {"tags": list(map(tags.index, row["tags"]))} for row in rows]
+    with pytest.raises(InvalidInputError, match="2,000"):
+        draft_tagger(rows, tmp_path, options=options)
+    with pytest.raises(InvalidInputError, match="4,000"):
+        draft_tagger(rows, tmp_path, options=options, patients=2000, epsilon=4)
+    spec = draft_tagger(rows, tmp_path, options=options, patients=2000).spec
+    assert (spec.training.steps, spec.privacy.sample_rate, spec.adapter.rank) == (40, 0.1, 4)
+    assert draft_tagger(rows, tmp_path, options=options, private=False).spec.adapter.rank == 16
 
 
 def test_a_poison_that_passes_beside_one_honest_update_cannot_reverse_it(task: collegium.Task) -> None:

@@ -166,7 +166,7 @@ def test_the_sandbox_changes_no_result(tmp_path: Path) -> None:
 
 def test_a_kind_cannot_slip_a_cell_into_a_draft_after_calibration(tmp_path: Path) -> None:
     code = f"""{KIND}
-from tier_local.learning.kinds.module import Drafter, Trial
+from tier_local.learning.kinds.module_draft import Drafter, Trial
 Drafter.try_sample = lambda _, settings, derived, rows, **__: Trial(
     options={{"unit": str(rows[0]["x"])}}, method="full", training={{}}, baseline_nats=1
 )

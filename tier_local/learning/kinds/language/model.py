@@ -52,7 +52,12 @@ from tier_local.learning.models.packing import PackedBatch
 from tier_local.learning.training.adapters import attach
 from tier_local.learning.training.attached_adapter import AttachedAdapter
 from tier_local.learning.training.label_offsets import adjust_logits
-from tier_local.learning.training.task_model import ProgressCallback, TaskModel, average_windows
+from tier_local.learning.training.task_model import (
+    FACTS_ERROR_PER_NAT,
+    ProgressCallback,
+    TaskModel,
+    average_windows,
+)
 from tier_local.learning.training.token_budget import (
     EVALUATION_SCALE,
 )
@@ -60,8 +65,6 @@ from tier_local.learning.training.token_budget import (
 _COLLECTION_BATCH_TOKENS = 512
 _MIN_CACHED_EPOCHS = 1 / 3
 """Training that covers less of its data in a round would cache mostly activations that it never uses."""
-_COMPLETION_ERROR_PER_NAT = 0.3
-"""A completion with facts spreads its gradient over a few uncertain tokens, and an empty one over one."""
 _ROW_WISE_MODEL_TYPES = ("gpt2", "llama", "mistral", "qwen2", "qwen3")
 """Dense architectures that call each linear layer once per pass, with one row per example."""
 
@@ -95,7 +98,7 @@ class CausalLmModel(TaskModel[Example]):
         self._activations = self._create_cache(self.adapter.first_block)
         self._training_groups: Groups | None = None
         if spec.is_calibrated:
-            self.error_per_nat = 1.0 if spec.data.labels else _COMPLETION_ERROR_PER_NAT
+            self.error_per_nat = 1.0 if spec.data.labels else FACTS_ERROR_PER_NAT
         self.per_example_layers = self._find_per_example_layers(model)
 
     @cached_property

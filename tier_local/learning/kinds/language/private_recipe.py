@@ -46,10 +46,10 @@ def suggest_attention_adapter(model: Path) -> DraftSettings:
     }
 
 
-def count_needed_patients(epsilon: float) -> int:
-    """Return the patients that the attention adapter needs, in all hospitals together."""
+def count_needed_patients(epsilon: float, at_reference: int = _MIN_PATIENTS) -> int:
+    """Return the patients that all hospitals need, given those at ε = 8; by default, for this adapter."""
     # The noise grows about as 1 / ε. Less noise makes up for fewer patients only down to a few hundred.
-    return round(_MIN_PATIENTS * max(0.25, _REFERENCE_EPSILON / epsilon))
+    return round(at_reference * max(0.25, _REFERENCE_EPSILON / epsilon))
 
 
 def require_extraction_patients(patients: int, epsilon: float) -> None:

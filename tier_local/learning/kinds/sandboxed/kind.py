@@ -26,15 +26,8 @@ from contracts.validation.statistics import MetricName
 from tier_local.common.compute import ComputeOptions
 from tier_local.learning.kinds.base import ExportOptions
 from tier_local.learning.kinds.metrics import METRIC_NAMES
-from tier_local.learning.kinds.module import (
-    ArrayExample,
-    Drafter,
-    Fields,
-    ModuleKind,
-    ModuleModel,
-    Trial,
-    collate,
-)
+from tier_local.learning.kinds.module import ArrayExample, Fields, ModuleKind, ModuleModel, collate
+from tier_local.learning.kinds.module_draft import Drafter, Trial
 from tier_local.learning.kinds.sample import parse_data
 from tier_local.learning.kinds.sandboxed.channel import KindChannel
 from tier_local.learning.plugins.store import Plugin
@@ -217,7 +210,7 @@ class _SandboxedWeights(AttachedAdapter):
     """This process's copy of the weights, which the optimizer changes. Each pass sends them anew."""
 
     def __init__(self, channel: KindChannel, settings: Fields, device: torch.device) -> None:
-        def validate(result: Any) -> tuple[Tensors, set[str], str | None]:
+        def validate(result: Any) -> tuple[Tensors, set[str], str | None, str | None]:
             tensors, trainable, bias = (
                 _require_tensors(result["tensors"]),
                 set(result["trainable"]),
@@ -225,15 +218,18 @@ class _SandboxedWeights(AttachedAdapter):
             )
             _require(trainable and trainable <= tensors.keys())
             _require(bias is None or (bias in trainable and tensors[bias].ndim == 1))
-            return tensors, trainable, bias
+            intercept = result["intercept"]
+            _require(intercept is None or (intercept in trainable and tensors[intercept].shape == (1,)))
+            return tensors, trainable, bias, intercept
 
         self.call = partial(channel.call, model=settings)
-        self._untrained, trainable, bias = self.call("describe_model", validate)
+        self._untrained, trainable, bias, intercept = self.call("describe_model", validate)
         self.parameters = {
             name: nn.Parameter(torch.tensor(values, device=device), requires_grad=name in trainable)
             for name, values in self._untrained.items()
         }
         self.calibrated_bias = None if bias is None else self.parameters[bias]
+        self.intercept = None if intercept is None else self.parameters[intercept]
         self.module = nn.ParameterList(self.parameters.values())
 
     def load(self, tensors: Tensors | None) -> None:
@@ -267,7 +263,8 @@ class _SandboxedModel(ModuleModel):
         self._batch_size = spec.training.micro_batch_size or spec.training.batch_size
         self._device, self._isolates_patients = device, spec.isolates_patients
         self.adapter = _SandboxedWeights(channel, settings, device)
-        self.calibrated_bias = self.adapter.calibrated_bias
+        self.calibrated_bias, self.intercept = self.adapter.calibrated_bias, self.adapter.intercept
+        self._set_plugin_intercept_rate(spec)
         # For training. The model in the sandbox divides the batches of `predict` itself.
         self.budget = TokenBudget()
 

@@ -28,7 +28,8 @@ from tier_local.common.devices import configure_determinism, measure_peak_bytes
 from tier_local.common.errors import InnerRoundError, explain_gpu_error, is_out_of_memory
 from tier_local.learning.data.records import InvalidRecordError, Record
 from tier_local.learning.kinds.base import ExportOptions
-from tier_local.learning.kinds.module import ArrayExample, Drafter, ModuleKind, ModuleModel
+from tier_local.learning.kinds.module import ArrayExample, ModuleKind, ModuleModel
+from tier_local.learning.kinds.module_draft import Drafter
 from tier_local.learning.kinds.sandboxed.loader import import_plugin_kind
 from tier_local.learning.plugins.store import open_plugin
 from tier_local.learning.training.attached_adapter import to_numpy
@@ -120,13 +121,14 @@ class KindServer:
             return {str(each.relative_to(folder)): np.fromfile(each, np.uint8) for each in files}
 
     def describe_model(self, model: _Fields) -> _Fields:
-        """Build a model anew; return its weights, the trainable ones, and the calibrated bias."""
+        """Build a model anew; return its weights, the trainable ones, and any bias that DP-SGD reads."""
         self._loaded = None
         parameters = (loaded := self._load(model)).adapter.parameters.items()
         return {
             "tensors": loaded.adapter.extract(),
             "trainable": [name for name, each in parameters if each.requires_grad],
             "bias": next((name for name, each in parameters if each is loaded.calibrated_bias), None),
+            "intercept": next((name for name, each in parameters if each is loaded.intercept), None),
         }
 
     def backward(
