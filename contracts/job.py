@@ -14,6 +14,7 @@ from pydantic import BaseModel, ConfigDict, Field, field_serializer, field_valid
 from contracts.digests import Digest
 from contracts.protocol.terms import MAX_ROUNDS
 from contracts.task import TaskSpec
+from contracts.task.label_correction import LabelOffsets
 from contracts.task.recipe import Recipe, list_proposals
 
 GrantedUse = Literal["train", "evaluate", "statistics", "validate"]
@@ -49,6 +50,8 @@ class Job(BaseModel):
         policy_digest: The network policy with which the task was approved on chain, if any. Hospitals
             refuse under any other.
         destination: Where the results go. Each hospital's policy must permit it.
+        label_offsets: If set, the hospitals state their mix of labels after training, and train with any
+            offsets in it. See `contracts.task.label_correction`.
         is_dry_run: Whether the hospitals only report what would prevent them from training or voting.
     """
 
@@ -64,6 +67,7 @@ class Job(BaseModel):
     concurrency_group: str | None = None
     policy_digest: Digest | None = None
     destination: ResultDestination = "consortium"
+    label_offsets: LabelOffsets | None = Field(None, exclude_if=lambda each: each is None)
     is_dry_run: bool = False
 
     @field_validator("spec", mode="plain")

@@ -21,7 +21,9 @@ from contracts.digests import Digest
 from contracts.job import Job, JobKind, ResultDestination
 from contracts.protocol.terms import MAX_ROUNDS
 from contracts.task import TaskSpec
+from contracts.task.label_correction import LabelMix, LabelOffsets
 from contracts.task.recipe import Recipe, list_proposals
+from contracts.task.training import Training
 from contracts.validation.statistics import CohortStatistics, ValidationStatistics
 from tier_local.common.devices import DeviceType
 from tier_local.common.errors import (
@@ -78,6 +80,8 @@ class JobHeader(_StrictModel):
     destination: ResultDestination = "consortium"
     members: Annotated[tuple[SiteName, ...], Field(max_length=100)] = ()
     """The sites of a swarm, or of a job with secure aggregation."""
+    label_offsets: LabelOffsets | None = Field(None, exclude_if=lambda each: each is None)
+    """See `Job`."""
 
     @classmethod
     def from_job(cls, job: Job, roster: Roster) -> Self:
@@ -91,7 +95,18 @@ class JobHeader(_StrictModel):
             approved_policy_digests=roster.approved_policy_digests,
             destination=job.destination,
             members=roster.sites if training.workflow == "swarm" or training.secure_aggregation else (),
+            label_offsets=job.label_offsets,
         )
+
+    def measures_labels(self, spec: TaskSpec) -> bool:
+        """Return whether `MeasureLabels` follows training. Only a further round can use its result."""
+        return self.label_offsets is not None and self.round_number != spec.max_rounds
+
+    def get_training(self, spec: TaskSpec) -> Training:
+        """Return the task's training, without the step of DP-SGD whose budget pays for `MeasureLabels`."""
+        if spec.privacy is None or not self.measures_labels(spec):
+            return spec.training
+        return spec.training.model_copy(update={"steps": spec.training.steps - 1})
 
 
 class InnerRound(_StrictModel):
@@ -159,6 +174,13 @@ class Train(_AdapterRequest):
     """In a swarm, the key with which each member accepted the job."""
     delta: FileReference | None = None
     """Replaces `adapters`: a quantized difference to the previous start, or its trained tensors."""
+
+
+class MeasureLabels(_AdapterRequest):
+    """Asks for the labels' frequencies in the training records, and for those that the parent predicts."""
+
+    job_kinds = ("train",)
+    type: Literal["measure_labels"] = "measure_labels"
 
 
 class Evaluate(_AdapterRequest):
@@ -236,7 +258,19 @@ class Unmask(_Request):
     signatures: Annotated[dict[SiteName, Hex], Field(max_length=100)]
 
 
-Request = Precheck | DryRun | Train | Evaluate | Statistics | Validate | Deliver | Aggregate | Mask | Unmask
+Request = (
+    Precheck
+    | DryRun
+    | Train
+    | MeasureLabels
+    | Evaluate
+    | Statistics
+    | Validate
+    | Deliver
+    | Aggregate
+    | Mask
+    | Unmask
+)
 _REQUESTS: TypeAdapter[Request] = TypeAdapter(Annotated[Request, Field(discriminator="type")])
 
 
@@ -307,6 +341,13 @@ class UpdateReply(TrainingMetrics):
 
     type: Literal["update"] = "update"
     adapter: FileReference
+
+
+class LabelMixReply(_StrictModel):
+    """The reply to `MeasureLabels`."""
+
+    type: Literal["label_mix"] = "label_mix"
+    mix: LabelMix
 
 
 class AverageReply(_StrictModel):
@@ -398,6 +439,7 @@ class Failure(_StrictModel):
 _Success = (
     AcceptanceReply
     | UpdateReply
+    | LabelMixReply
     | AverageReply
     | VoteReply
     | NoisyVoteReply

@@ -29,6 +29,7 @@ from contracts.adapter.slices import get_layout, join_slices
 from contracts.aggregation.blocks import Float64Array
 from contracts.aggregation.contribution import Contribution, aggregate_slices, select_distinct
 from contracts.task import TaskSpec
+from contracts.task.label_correction import fill_sizes
 
 LABEL_SHARES = "label_shares"
 """The tensor's name."""
@@ -125,15 +126,10 @@ def _pool_case_mix(
     return np.asarray(capped_S + _take_logarithm(ratios_S), np.float32)
 
 
-def _list_sizes(members: Sequence[SizedAdapter]) -> list[int]:
-    median = median_low([each.size for each in members if each.size] or [1])
-    return [each.size or median for each in members]
-
-
 def _average_by_size(
     members: Sequence[SizedAdapter], values: Sequence[FloatArray | Float64Array]
 ) -> Float64Array:
-    sizes = _list_sizes(members)
+    sizes = fill_sizes([each.size for each in members])
     terms = [size * each.astype(np.float64) for each, size in zip(values, sizes, strict=True)]
     return np.asarray(np.cumsum(terms, axis=0)[-1] / sum(sizes))
 
@@ -181,7 +177,7 @@ def _take_logarithm(values: Float64Array) -> Float64Array:
 def _pool(members: Sequence[SizedAdapter], shares_NS: Float64Array) -> FloatArray:
     """Move from the mean by capped weights towards that by sizes, as far as `MAX_SIZE_EFFECT` allows."""
     capped_S = _average(shares_NS, [max(1, each.weight) for each in members])
-    sized_S = _average(shares_NS, _list_sizes(members))
+    sized_S = _average(shares_NS, fill_sizes([each.size for each in members]))
     changes_S = sized_S / capped_S - 1
     spread = changes_S.max() - MAX_SIZE_EFFECT * changes_S.min()
     step = (MAX_SIZE_EFFECT - 1) / max(spread, MAX_SIZE_EFFECT - 1)

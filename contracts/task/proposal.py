@@ -1,8 +1,8 @@
 """Proposal files: how a network's trained adapter is sent to the other networks.
 
 The task's ``compression`` selects the format: the adapter's safetensors file, or a delta file. If the task
-weights networks by size, a header with the network's number of records comes first. Every party writes,
-validates and reads proposals through this module.
+weights networks by size, a header with the network's number of records comes first, and for some classifiers
+its `LabelMix`. Every party writes, validates and reads proposals through this module.
 
 Example:
     ```python
@@ -11,7 +11,7 @@ Example:
     ```
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
@@ -24,15 +24,16 @@ from contracts.aggregation.weights import MAX_SIZE, compute_network_weights
 from contracts.errors import InvalidAdapterError
 from contracts.task import TaskSpec
 from contracts.task.compression import QuantizedDelta
+from contracts.task.label_correction import LabelMix, StatedMix, count_mix_bytes
 
-_HEADER_BYTES = 8
+_SIZE_BYTES = 8
 
 
 class ProposalFormat(NamedTuple):
     """The layout of one task's proposal files.
 
     Attributes:
-        header_bytes: The size of the network's record count, of which every value is valid; 0 without one.
+        header_bytes: The size of the header, in which all bytes are valid; 0 without one.
         body: The format of the adapter that follows.
     """
 
@@ -61,7 +62,7 @@ class ProposalFormat(NamedTuple):
         if size_bytes != self.file_bytes:
             raise InvalidAdapterError(
                 f"the proposal has {size_bytes} bytes, but this task's have {self.file_bytes}, "
-                f"of which the first {self.header_bytes} state the network's size",
+                f"of which the first {self.header_bytes} are its header",
                 "not_canonical",
             )
         file = ChunkReader(chunks, digest)
@@ -87,13 +88,15 @@ def get_proposal_format(spec: TaskSpec) -> ProposalFormat:
 
     The format gives a file's exact size, and validates a file without needing any other adapter.
     """
-    header_bytes = _HEADER_BYTES if get_weighting(spec.aggregation) == "size" else 0
+    header_bytes = _SIZE_BYTES + count_mix_bytes(spec) if get_weighting(spec.aggregation) == "size" else 0
     if isinstance(spec.compression, QuantizedDelta):
         return ProposalFormat(header_bytes, DeltaFormat(spec.manifest, spec.compression.bits))
     return ProposalFormat(header_bytes, spec.manifest)
 
 
-def iter_proposal_chunks(spec: TaskSpec, parent: Tensors, adapter: Tensors, records: int) -> Iterator[Buffer]:
+def iter_proposal_chunks(
+    spec: TaskSpec, parent: Tensors, adapter: Tensors, records: int, mix: LabelMix | None = None
+) -> Iterator[Buffer]:
     """Serialize a trained adapter for submission, and yield the file's bytes one tensor at a time.
 
     If the task uses compression, the file holds the quantized difference to ``parent``. On one machine,
@@ -105,6 +108,7 @@ def iter_proposal_chunks(spec: TaskSpec, parent: Tensors, adapter: Tensors, reco
         adapter: The trained adapter.
         records: The network's training records, or 0 if they are withheld. The file states two significant
             digits, and only if the task weights networks by size.
+        mix: The network's mix of labels, if its job has measured one.
 
     Raises:
         InvalidAdapterError: ``adapter`` does not match the task's tensor names and shapes, is not finite, or
@@ -113,7 +117,8 @@ def iter_proposal_chunks(spec: TaskSpec, parent: Tensors, adapter: Tensors, reco
     header_bytes, file_format = get_proposal_format(spec)
     if header_bytes:
         rounded = records - records % 10 ** max(0, len(str(records)) - 2)
-        yield rounded.to_bytes(header_bytes, "little")
+        header = rounded.to_bytes(_SIZE_BYTES, "little") + (mix.to_bytes() if mix else b"")
+        yield header.ljust(header_bytes, b"\0")
     if isinstance(file_format, Manifest):
         yield from file_format.iter_chunks(adapter)
         return
@@ -188,9 +193,20 @@ def weigh_proposals(
         read_start: Given a digest and a number, returns that many bytes from the start of the file. It is not
             called if the task weights networks equally.
     """
-    if not (header_bytes := get_proposal_format(spec).header_bytes):
+    if not get_proposal_format(spec).header_bytes:
         return dict.fromkeys(digests, Weighting(1, 0))
-    sizes = {
-        each: min(int.from_bytes(read_start(each, header_bytes), "little"), MAX_SIZE) for each in digests
-    }
+    sizes = {each: min(int.from_bytes(read_start(each, _SIZE_BYTES), "little"), MAX_SIZE) for each in digests}
     return {each: Weighting(weight, sizes[each]) for each, weight in compute_network_weights(sizes).items()}
+
+
+def read_stated_mixes(
+    spec: TaskSpec, digests: Mapping[str, str], read_start: Callable[[str, int], Buffer]
+) -> dict[str, StatedMix]:
+    """Read the headers of a round's accepted proposals, by node, for a task that `corrects_label_mix`."""
+    weightings, size_bytes = weigh_proposals(spec, digests.values(), read_start), count_mix_bytes(spec)
+    return {
+        node: StatedMix(
+            *weightings[each], LabelMix.from_bytes(read_start(each, _SIZE_BYTES + size_bytes)[_SIZE_BYTES:])
+        )
+        for node, each in digests.items()
+    }

@@ -275,6 +275,21 @@ class TaskSpec(SpecModel):
         return self.privacy is not None and is_weighted
 
     @property
+    def corrects_label_mix(self) -> bool:
+        """Whether networks of unequal size train with the offsets of `contracts.task.label_correction`."""
+        data, training = self.data, self.training
+        learns_mix = bool(data.labels) and data.stratum_weights == "examples" and not self.has_earlier_format
+        is_builtin = is_builtin_kind(data.kind) and training.trainer == BUILTIN_TRAINER
+        # Tables pool their frequencies, and secure aggregation hides a hospital's.
+        is_excluded = training.averages_label_shares or training.secure_aggregation
+        if self.privacy is None:
+            can_state = not training.gradient_averaging
+        else:
+            can_state = bool(self.privacy.label_noise_multiplier) and training.steps > training.inner_rounds
+        is_weighted = get_weighting(self.aggregation) == "size"
+        return learns_mix and is_builtin and is_weighted and can_state and not is_excluded
+
+    @property
     def masks_updates(self) -> bool:
         """Whether a network's server gets only the sum of its sites' updates or gradients."""
         return self.training.secure_aggregation or self.shares_noise

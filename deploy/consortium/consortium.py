@@ -3,7 +3,7 @@
 import math
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Self
 
@@ -14,6 +14,7 @@ from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Standing
 from contracts.quality import PlayedRound, review_rounds
 from contracts.task import TaskSpec
+from contracts.task.label_correction import StatedMix
 from contracts.task.parent import Parent, read_parent
 from contracts.validation.precision import (
     MAX_WIDTH,
@@ -66,6 +67,7 @@ class RoundResult:
         losses_after_nats: The same for `model`.
         voter_metric: A new model's metric on probe or held-out records.
         alert: Why a private task should not go on after this round.
+        stated_mixes: In a simulation, what the proposals in `model` state about labels.
     """
 
     number: int
@@ -79,6 +81,7 @@ class RoundResult:
     losses_after_nats: Mapping[str, float]
     voter_metric: VoterMetric | None = None
     alert: QualityAlert | None = None
+    stated_mixes: Mapping[str, StatedMix] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)

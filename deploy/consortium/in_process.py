@@ -28,6 +28,7 @@ from contracts.protocol.phase import Phase
 from contracts.protocol.terms import DAY_S, Terms
 from contracts.protocol.views import ProposalView
 from contracts.task import TaskSpec
+from contracts.task.label_correction import StatedMix, compute_label_offsets
 from contracts.task.parent import Parent, read_parent
 from contracts.validation.results import Validation
 from contracts.validation.statistics import NetworkValidation
@@ -107,18 +108,21 @@ class InProcessConsortium:
 
     def _play_rounds(self, earlier: Sequence[RoundResult]) -> Iterator[RoundResult]:
         parent, stagnant_rounds = self._consortium.read_initial_adapter(), 0
+        mixes: Mapping[str, StatedMix] = {}
         for number in range(1, self._terms.rounds + 1):
             self._progress("rounds", number - 1, self._terms.rounds)
-            result = earlier[number - 1] if number <= len(earlier) else self.play_round(number, parent)
+            result = earlier[number - 1] if number <= len(earlier) else self.play_round(number, parent, mixes)
             yield result
-            parent = result.model
+            parent, mixes = result.model, result.stated_mixes
             if result.phase is not Phase.ABORTED:
                 stagnant_rounds = stagnant_rounds + 1 if result.is_stagnant else 0
             if self._terms.stops_early(stagnant_rounds):
                 return
 
-    def play_round(self, number: int, parent: Parent) -> RoundResult:
-        """Train, vote and aggregate from this parent.
+    def play_round(
+        self, number: int, parent: Parent, mixes: Mapping[str, StatedMix] | None = None
+    ) -> RoundResult:
+        """Train, vote and aggregate from this parent, which has these `RoundResult.stated_mixes`.
 
         Raises:
             InnerRoundError: A hospital refused or failed, or a network has no records to vote on.
@@ -128,7 +132,7 @@ class InProcessConsortium:
             files.write_bytes(bytes(parent.data))
             if self._spec.probes:
                 files.write_bytes(self._consortium.task.probes_file.read_bytes())
-            return self._settle(_Round(number, parent, files, _assign_addresses(self.backends)))
+            return self._settle(_Round(number, parent, files, _assign_addresses(self.backends), mixes or {}))
 
     def validate(self, model: Parent) -> Validation | None:
         """Validate a model in every network whose hospitals permit that; None if there is none.
@@ -179,7 +183,7 @@ class InProcessConsortium:
         reveals = self._run_each(partial(self._vote, state, entries), voters)
         tallies = settlement.tally(proposers, voters, reveals, self._terms.tolerance_micronats)
         phase = settlement.phase_after_tally(tallies, len(proposers), len(names))
-        model, model_key, improvement = parent, parent.digest, 0
+        model, model_key, improvement, mixes = parent, parent.digest, 0, state.mixes
         attestations: list[tuple[str, int]] = []
         if phase is Phase.ATTESTING:
             accepted = [
@@ -198,6 +202,7 @@ class InProcessConsortium:
                     read_parent(spec, digest, mmap_copy(state.files.path(digest))),
                     candidate.digest,
                 )
+                mixes = state.files.read_stated_mixes(spec, accepted) if spec.corrects_label_mix else {}
         honest = {
             names[node]: state.results[node]
             for node in voters
@@ -218,6 +223,7 @@ class InProcessConsortium:
             losses_before_nats={name: each[parent.digest] for name, each in losses.items()},
             losses_after_nats={name: each[model_key] for name, each in losses.items()},
             voter_metric=VoterMetric.from_reports(metrics) if metrics and phase is Phase.FINAL else None,
+            stated_mixes=mixes,
         )
 
     def _train(self, state: "_Round", node: str) -> TrainingResult:
@@ -227,7 +233,9 @@ class InProcessConsortium:
 
     def _propose(self, state: "_Round", node: str, trained: TrainingResult) -> scoring.ProposalEntry:
         adapter = self._spec.manifest.decode(trained.adapter)
-        digest = state.files.write_proposal(self._spec, state.parent, adapter, trained.records)
+        digest = state.files.write_proposal(
+            self._spec, state.parent, adapter, trained.records, trained.label_mix
+        )
         return scoring.load_proposal_entry(state.files, self._spec, state.parent, node, digest)
 
     def _vote(self, state: "_Round", entries: Sequence[scoring.ProposalEntry], node: str) -> tuple[int, ...]:
@@ -272,6 +280,7 @@ class InProcessConsortium:
             parent_digest=state.parent.digest,
             candidates={each.name: each.recipe or each.digest for each in candidates},
             round_number=state.number,
+            label_offsets=compute_label_offsets(self._spec, state.mixes, node) if kind == "train" else None,
             # Deployed hospitals work in parallel, so each gets the whole phase.
             deadline_unix_s=time.time() + phase_s * hospitals,
         )
@@ -315,6 +324,7 @@ class _Round:
     files: RoundFiles
     names: Mapping[str, str]
     """The networks' names, by node."""
+    mixes: Mapping[str, StatedMix]
     results: dict[str, EvaluationResult] = field(default_factory=dict)
     """Each voting node's latest evaluation, with the losses by digest."""
 

@@ -7,6 +7,7 @@ remains: nobody has seen its updates, and the privacy budgets pay for exactly th
 
 import shutil
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from zipfile import BadZipFile, ZipFile
 
@@ -16,6 +17,7 @@ from collegium.common.system.files import atomic_write, atomic_writer
 from contracts.errors import ProtocolError
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Standing
+from contracts.task.label_correction import StatedMix
 from contracts.task.parent import Parent, read_parent
 from contracts.validation.results import Validation
 from deploy.consortium.consortium import RoundResult
@@ -36,6 +38,7 @@ class _Progress(BaseModel):
 
     rounds: list[RoundSummary] = []
     stagnant_rounds: list[int] = []
+    stated_mixes: dict[str, StatedMix] = {}
     is_validated: bool = False
     validation: Validation | None = None
 
@@ -67,7 +70,8 @@ class SavedState:
         stagnant, model = self._progress.stagnant_rounds, self.model
         if model is None:
             return []
-        return [_recall(each, model, is_stagnant=each.round in stagnant) for each in self._progress.rounds]
+        results = (_recall(each, model, is_stagnant=each.round in stagnant) for each in self._progress.rounds)
+        return [replace(each, stated_mixes=self._progress.stated_mixes) for each in results]
 
     def get_model_file(self, round_number: int) -> Path:
         """Return the file of a round's model, which exists with `keeps_models`."""
@@ -93,7 +97,7 @@ class SavedState:
 
     def add_round(self, run: Run, result: RoundResult) -> None:
         """Record a round, and make its model the federated one."""
-        self.model = result.model
+        self.model, self._progress.stated_mixes = result.model, dict(result.stated_mixes)
         self._progress.rounds.append(_summarize(result))
         self._progress.stagnant_rounds += [result.number] if result.is_stagnant else []
         self._save(run)

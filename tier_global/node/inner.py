@@ -29,6 +29,7 @@ from contracts.job import Job, JobFiles
 from contracts.protocol.messages import MAX_REPORT_BYTES
 from contracts.protocol.network_policy import NetworkPolicy
 from contracts.task import TaskSpec
+from contracts.task.label_correction import LabelMix
 from contracts.validation.statistics import NetworkValidation
 from tier_global.errors import InnerJobError, SetupError
 from tier_global.node.heartbeat import HEARTBEAT_FOLDER, save_heartbeats
@@ -50,12 +51,14 @@ class TrainingResult:
     report: bytes
     records: int = 0
     """The sum of the counts that the hospitals released; 0 if they are withheld."""
+    label_mix: LabelMix | None = None
 
 
 class _ReportedCounts(BaseModel):
     """The part of a training report that the node reads."""
 
     records: Annotated[int, Field(ge=0, lt=1 << 64)] = 0
+    label_mix: LabelMix | None = None
 
 
 @with_config(ConfigDict(ser_json_inf_nan="constants"))
@@ -221,4 +224,4 @@ def read_training_result(out: Path) -> TrainingResult:
     # Every network can read the report, and a hospital may keep its name and state from them.
     if (fields := json.loads(report)).pop("sites_left_out", None) is not None:
         report = json.dumps(fields, ensure_ascii=False, separators=(",", ":")).encode()
-    return TrainingResult(adapter, report, counts.records)
+    return TrainingResult(adapter, report, counts.records, counts.label_mix)

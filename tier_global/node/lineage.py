@@ -85,6 +85,11 @@ class Lineage:
             for each in inputs - {view.aggregate_digest}:
                 files.remove(each)
 
+    def list_last_accepted(self, last_round: int) -> list[ProposalView]:
+        """Return the proposals in the task's model after ``last_round``; none if it is the initial one."""
+        views = (self.chain.round(self.task, number) for number in range(last_round, 0, -1))
+        return next(map(_list_accepted, filter(_is_in_force, views)), [])
+
     def is_forged(self, number: int, view: RoundView) -> bool:
         """Return whether a round's model is in force, although the node computed another one."""
         return _is_in_force(view) and self._find_own(number, view) not in (None, view.aggregate_digest)

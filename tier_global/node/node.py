@@ -27,6 +27,7 @@ from contracts.job import CANCEL_FILE, PARENT, Job, JobFiles, JobKind
 from contracts.protocol.messages import Attestation, Opening, Reveal
 from contracts.protocol.views import RoundView
 from contracts.task import TaskSpec
+from contracts.task.label_correction import LabelOffsets, compute_label_offsets
 from contracts.task.parent import Parent
 from contracts.task.recipe import Recipe
 from contracts.versions import NODE_MESSAGES, describe_mismatch
@@ -93,6 +94,7 @@ class _StageContext:
     schedule_round: int
     """The position in the learning rate schedule, which aborted rounds do not advance."""
     result_folder: Path
+    label_offsets: LabelOffsets | None
     """Keeps the results that cost ε for a round that repeats this one, with the same parent."""
 
 
@@ -227,6 +229,7 @@ class Node:
             result_folder = folder.adopt_result(f"{schedule_round}-{view.parent_digest}")
             try:
                 folder.adopt(view.parent_digest)
+                offsets = self._compute_label_offsets(request, folder, spec) if stage is Stage.TRAIN else None
                 self._lineage(request).verify(
                     folder.files, spec, view.parent_digest, request.round - 1, folder.adopt
                 )
@@ -235,8 +238,27 @@ class Node:
                 folder.prune_earlier_rounds()
             parent = folder.files.parent(spec, view.parent_digest)
             yield _StageContext(
-                stage, request, view, folder, spec, parent, deadline_unix_s, schedule_round, result_folder
+                stage,
+                request,
+                view,
+                folder,
+                spec,
+                parent,
+                deadline_unix_s,
+                schedule_round,
+                result_folder,
+                offsets,
             )
+
+    def _compute_label_offsets(
+        self, request: WorkRequest, folder: RoundFolder, spec: TaskSpec
+    ) -> LabelOffsets | None:
+        if not spec.corrects_label_mix:
+            return None
+        accepted = self._lineage(request).list_last_accepted(request.round - 1)
+        for each in accepted:
+            folder.adopt(each.adapter_digest)
+        return compute_label_offsets(spec, folder.files.read_stated_mixes(spec, accepted), self._address)
 
     def _build_job(
         self, work: _StageContext, kind: JobKind, candidates: dict[str, str | Recipe]
@@ -253,6 +275,7 @@ class Node:
             # If the node was killed, the job of a phase that has ended since may still be running.
             concurrency_group=f"{task}-{self._address}",
             round_number=work.schedule_round,
+            label_offsets=work.label_offsets,
             policy_digest=self.chain.approved_policy_digest(task, self._address),
         )
         return job, {digest: work.folder.files.path(digest) for digest in job.input_digests}
@@ -314,7 +337,9 @@ class Node:
         try:
             adapter = work.spec.manifest.decode(trained.adapter)
             report = trained.report.decode("utf-8")
-            digest = work.folder.files.write_proposal(work.spec, work.parent, adapter, trained.records)
+            digest = work.folder.files.write_proposal(
+                work.spec, work.parent, adapter, trained.records, trained.label_mix
+            )
         except (InvalidAdapterError, UnicodeDecodeError) as error:
             raise InnerJobError(f"the network's own adapter or report is not usable: {error}") from error
         if work.spec.shares_noise:

@@ -5,6 +5,7 @@ are validated and aggregated from disk; only data passed to ``write_bytes`` is h
 """
 
 from collections.abc import Iterable
+from functools import partial
 from pathlib import Path
 from typing import Protocol
 
@@ -14,13 +15,16 @@ from contracts.adapter.adapter_file import write_tensors
 from contracts.adapter.manifest import Manifest, NamedTensor, Tensors
 from contracts.digests import file_digest, sha256_digest
 from contracts.protocol.messages import MAX_REPORT_BYTES
+from contracts.protocol.views import ProposalView
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
+from contracts.task.label_correction import LabelMix, StatedMix
 from contracts.task.parent import Parent, open_parent
 from contracts.task.proposal import (
     Weighting,
     get_proposal_format,
     iter_proposal_chunks,
     open_proposal,
+    read_stated_mixes,
     weigh_proposals,
 )
 
@@ -127,14 +131,20 @@ class RoundFiles:
 
     def weigh_proposals(self, spec: TaskSpec, digests: Iterable[str]) -> dict[str, Weighting]:
         """Return the weights of a round's accepted proposals by digest, downloading their files if needed."""
+        return weigh_proposals(spec, digests, partial(self._read_start, spec))
 
-        def read_start(digest: str, size_bytes: int) -> bytes:
-            with self.path(digest, get_proposal_format(spec).file_bytes).open("rb") as file:
-                return file.read(size_bytes)
+    def read_stated_mixes(self, spec: TaskSpec, accepted: Iterable[ProposalView]) -> dict[str, StatedMix]:
+        """Return what accepted proposals state about labels, by node, downloading their files if needed."""
+        digests = {each.node: each.adapter_digest for each in accepted}
+        return read_stated_mixes(spec, digests, partial(self._read_start, spec))
 
-        return weigh_proposals(spec, digests, read_start)
+    def _read_start(self, spec: TaskSpec, digest: str, size_bytes: int) -> bytes:
+        with self.path(digest, get_proposal_format(spec).file_bytes).open("rb") as file:
+            return file.read(size_bytes)
 
-    def write_proposal(self, spec: TaskSpec, parent: Parent, adapter: Tensors, records: int) -> str:
+    def write_proposal(
+        self, spec: TaskSpec, parent: Parent, adapter: Tensors, records: int, mix: LabelMix | None = None
+    ) -> str:
         """Write a trained adapter's proposal file durably, named by its SHA-256, and return that digest.
 
         Args:
@@ -142,13 +152,14 @@ class RoundFiles:
             parent: The adapter that the round starts from; a compressed proposal is relative to it.
             adapter: The trained tensors.
             records: The network's training records, or 0 if they are withheld.
+            mix: The network's mix of labels, if its job has measured one.
 
         Raises:
             InvalidAdapterError: The adapter does not fit the task, or cannot be compressed.
         """
         temporary = partial_path(self._folder / "new")
         with atomic_writer(temporary, is_private=True) as file:
-            file.writelines(iter_proposal_chunks(spec, parent.adapter, adapter, records))
+            file.writelines(iter_proposal_chunks(spec, parent.adapter, adapter, records, mix))
         digest = file_digest(temporary)
         temporary.replace(self._folder / digest)
         self._checked.add(digest)

@@ -13,6 +13,7 @@ from collegium.common.system.files import atomic_write
 from contracts.api.rounds import VoterMetric
 from contracts.digests import Digest
 from contracts.task.base_model import Precision
+from contracts.task.label_correction import LabelMix
 from contracts.task.recipe import Recipe
 from contracts.task.training import Schedule
 from tier_local.common.devices import DeviceType
@@ -83,6 +84,8 @@ class TrainReport(RoundReport):
     """
     last_loss_nats: Loss
     """The same over the last quarter of the last inner round."""
+    label_mix: LabelMix | None = Field(None, exclude_if=lambda each: each is None)
+    """The labels' frequencies and those that the parent predicts, if the job has asked for them."""
 
 
 class EvaluateReport(RoundReport):

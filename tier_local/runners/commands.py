@@ -111,6 +111,7 @@ def train(
         trained_tokens=result.outcome.trained_tokens,
         first_loss_nats=result.outcome.losses_nats["first"],
         last_loss_nats=result.outcome.losses_nats["last"],
+        label_mix=result.outcome.label_mix,
     )
     atomic_write(out / ADAPTER_FILE, result.adapter)
     report.write(out)

@@ -10,6 +10,7 @@ from contracts.api.statistics import DatasetStatistics
 from contracts.api.status import SiteHeartbeat, SiteProblem
 from contracts.errors import ProtocolError
 from contracts.job import JobKind
+from contracts.task.label_correction import LabelMix
 from contracts.validation.statistics import NetworkValidation
 from tier_local.common.devices import DeviceType
 from tier_local.common.errors import (
@@ -51,6 +52,7 @@ class Outcome(BaseModel, frozen=True, extra="forbid"):
     losses_nats: dict[str, float | None] = {}
     """Per adapter in an evaluate job; ``first`` and ``last`` in a train job."""
     voter_metric: VoterMetric | None = None
+    label_mix: LabelMix | None = None
     sites: tuple[SiteName, ...] = ()
     """The sites whose replies were aggregated."""
     sites_left_out: dict[SiteName, ExclusionReason] = {}

@@ -176,6 +176,14 @@ class Participants:
         self.active, self._min_sites, self._has_asked = [last], 1, True
         return self.ask(replace(delivery, sites=[last]))[last]
 
+    def ask_optionally(self, delivery: OutgoingRequest[T]) -> list[T] | None:
+        """Return all recipients' replies in their order, or None. A site that fails is not left out."""
+        replies = self._send(replace(delivery, spare_sites=len(delivery.sites)))
+        results = [
+            each for site in delivery.sites if not isinstance(each := replies.get(site), Failure | None)
+        ]
+        return results if len(results) == len(delivery.sites) else None
+
     def restrict_to(self, cohort: Collection[str], *, min_sites: int) -> None:
         """Leave out the sites that missed an earlier attempt, if all of its cohort remain and suffice."""
         if len(set(cohort)) >= max(min_sites, self._min_sites) and set(cohort) <= set(self.active):

@@ -18,6 +18,7 @@ from contracts.api.rounds import VoterMetric
 from contracts.api.statistics import DatasetStatistics
 from contracts.job import Job
 from contracts.task.data import get_strata
+from contracts.task.label_correction import LabelMix
 from contracts.validation.statistics import CohortStatistics
 from tier_local.aggregation.masked_sums import count_upload_bytes
 from tier_local.aggregation.swarm import count_update_bytes
@@ -28,6 +29,7 @@ from tier_local.messages import (
     AcceptanceReply,
     AverageReply,
     FileReference,
+    LabelMixReply,
     MaskedPart,
     MaskedValuesReply,
     MaskingKeyReply,
@@ -120,6 +122,13 @@ class ReplyReader:
         if not all(each.is_possible for each in vote.values()):
             raise JobFailedError("the reply has a loss sum that its number of records cannot have")
         return vote
+
+    def read_label_mix(self, reply: Reply) -> LabelMix:
+        """Return a site's frequencies for exactly the task's labels."""
+        mix = _expect(LabelMixReply, reply).mix
+        if {len(mix.observed), len(mix.predicted)} != {len(get_strata(self.job.spec.data))}:
+            raise JobFailedError("the reply's frequencies do not match the task's labels")
+        return mix
 
     def read_loss_changes(self, reply: Reply) -> LossChanges:
         """Return a site's noisy sums for exactly the job's candidates."""

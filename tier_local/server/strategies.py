@@ -142,7 +142,7 @@ class GradientAveraging:
         if number == 1:
             # Every site adds a batch to every step, so an epoch takes as long as at a site of average size.
             records = [each.records for each in terms.metrics.values()]
-            steps = training.count_steps(sum(records) // len(records))
+            steps = request.job.get_training(self.spec).count_steps(sum(records) // len(records))
         step = StepRange(number - 1, number, steps)
         (learning_rate,) = compute_learning_rates(training, request.job.round_number, step, number - 1)
         weights = compute_site_weights(self.spec, terms.examples)

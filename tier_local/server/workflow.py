@@ -13,6 +13,7 @@ from contracts.api.statistics import DatasetStatistics
 from contracts.digests import sha256_digest
 from contracts.job import PARENT, Job
 from contracts.sanitize import sanitize_excerpt
+from contracts.task.label_correction import LabelMix
 from contracts.task.recipe import find_aggregate
 from contracts.validation.voter_metric import compute_voter_metric
 from tier_local.aggregation.votes import compute_heldout_metric, score_loss_changes, sum_votes
@@ -29,6 +30,7 @@ from tier_local.messages import (
     Failure,
     InnerRound,
     JobHeader,
+    MeasureLabels,
     Statistics,
     Train,
     TrainingMetrics,
@@ -64,7 +66,7 @@ def run_workflow(
         return _deliver(Deliver(job=header), inputs[job.parent_digest], roster.sites, send)
     adapters = {name: manifest.decode(inputs[digest]) for name, digest in job.adapters.items()}
     if job.kind == "train":
-        first = InnerRound(total=job.spec.training.max_inner_rounds)
+        first = InnerRound(total=header.get_training(job.spec).max_inner_rounds)
         train = Train(job=header, inner_round=first)
         outcome = _train(job, sites, train, adapters[PARENT], result_file)
     elif job.kind == "evaluate":
@@ -117,7 +119,17 @@ def _train(job: Job, sites: Participants, request: Train, parent: Tensors, resul
     if len(sites.active) == 1 and sites.left_out:
         # The metrics would describe a single hospital, so omit them.
         return Outcome(losses_nats={"first": None, "last": None})
-    return _aggregate_metrics([[each[site] for site in sites.active] for each in history], result.loss_window)
+    metrics = [[each[site] for site in sites.active] for each in history]
+    outcome = _aggregate_metrics(metrics, result.loss_window)
+    if not request.job.measures_labels(job.spec):
+        return outcome
+    # The round's budget is spent, so its adapter must not be lost to a failure here.
+    measure = MeasureLabels(job=request.job)
+    mixes = sites.ask_optionally(
+        OutgoingRequest(measure, ReplyReader.read_label_mix, sites.active, {PARENT: parent}, time_share=0.5)
+    )
+    pooled = LabelMix.pool(mixes, [each.records for each in metrics[-1]]) if mixes else None
+    return outcome.model_copy(update={"label_mix": pooled})
 
 
 def _evaluate(

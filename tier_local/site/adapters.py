@@ -27,7 +27,7 @@ from contracts.task.recipe import Recipe
 from tier_local.common.errors import InvalidInputError
 from tier_local.common.files import mmap_chunks
 from tier_local.compression import require_delta_format
-from tier_local.messages import Aggregate, Evaluate, FileReference, Train, Validate
+from tier_local.messages import Aggregate, Evaluate, FileReference, MeasureLabels, Train, Validate
 from tier_local.site.settings import SiteFile
 from tier_local.transfers import FileSource, fetch_adapter, fetch_file
 
@@ -89,7 +89,7 @@ class AdapterLoader:
     def __init__(
         self,
         site: SiteFile,
-        request: Train | Evaluate | Validate | Aggregate,
+        request: Train | MeasureLabels | Evaluate | Validate | Aggregate,
         spec: TaskSpec,
         transport: FileSource,
         cache: AdapterCache,

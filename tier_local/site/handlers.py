@@ -27,6 +27,7 @@ from tier_local.messages import (
     DryRun,
     Evaluate,
     Mask,
+    MeasureLabels,
     Precheck,
     Request,
     Statistics,
@@ -40,6 +41,7 @@ from tier_local.site import results
 from tier_local.site.adapters import AdapterLoader, SiteAdapters
 from tier_local.site.cache import SiteCache
 from tier_local.site.final_models import store_final_model
+from tier_local.site.label_mix import measure_label_mix
 from tier_local.site.model import ProgressReporter, load_model, load_task_kind, select_workers
 from tier_local.site.permit import Permit, Released, SitePolicy, reject
 from tier_local.site.policy.budgets import round_down_count
@@ -115,6 +117,8 @@ class _Handlers:
                 return self._dry_run(request)
             case Train():
                 return self._train(request)
+            case MeasureLabels():
+                return self._measure_labels(request)
             case Evaluate():
                 return self._evaluate(request)
             case Statistics():
@@ -199,6 +203,15 @@ class _Handlers:
             self.cache.encoders[folder] = version, encoder
         return encoder
 
+    def _measure_labels(self, request: MeasureLabels) -> results.MeasuredLabels:
+        permit, parent = self.permit, self._load_adapters(request).distinct[PARENT]
+        model = load_model(permit, self.cache, parent, ProgressReporter(permit, self.on_progress))
+        dataset = permit.records(model.kind, self.cache.records).selection.training
+        # No progress: a private sample's size must stay secret.
+        mix = measure_label_mix(permit, model, parent, dataset, lambda *_: permit.check())
+        model.log_incidents(permit.site)
+        return results.MeasuredLabels(mix)
+
     def _evaluate(self, request: Evaluate) -> results.SiteResult:
         permit = self.permit
         progress = ProgressReporter(permit, self.on_progress)
@@ -279,7 +292,9 @@ class _Handlers:
         swarm = self._join_swarm(request, self._load_adapters(request))
         return results.Average(swarm.aggregate(request.updates, self.permit, self.permit.site.work_folder))
 
-    def _load_adapters(self, request: Train | Evaluate | Validate | Aggregate) -> SiteAdapters:
+    def _load_adapters(
+        self, request: Train | MeasureLabels | Evaluate | Validate | Aggregate
+    ) -> SiteAdapters:
         site, spec = self.permit.site, self.permit.spec
         self.cache.select_task(spec.digest)
         loader = AdapterLoader(site, request, spec, self.permit, self.cache.adapters)

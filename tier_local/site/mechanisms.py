@@ -6,6 +6,7 @@ these cannot disagree. The steps of DP-SGD run in the learner, on the groups tha
 Shapes: S labels.
 """
 
+import random
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -25,8 +26,9 @@ from tier_local.learning.kinds.base import AnyKind
 from tier_local.learning.training.label_offsets import derive_offsets, draw_counts, with_offsets
 from tier_local.learning.training.label_prior import compute_shares
 from tier_local.learning.training.task_model import AnyExample
+from tier_local.messages import MeasureLabels
 from tier_local.privacy.accounting import find_epsilon_violation
-from tier_local.privacy.noise import Patients
+from tier_local.privacy.noise import Patients, sample_gaussian, sample_patients
 from tier_local.site.policy import consent, vote_groups
 from tier_local.site.policy.budgets import find_delta_refusal, round_down_count
 from tier_local.site.policy.egress import EgressEvent, EgressLog
@@ -37,6 +39,10 @@ from tier_local.site.results import FromRecords, SiteVote, Update
 from tier_local.site.scope import RequestScope
 from tier_local.site.statistics import BinNames, BinnedRecord, compute_private_statistics, compute_statistics
 from tier_local.site.validation import Cohort, summarize_in_groups, summarize_privately
+
+Classify = Callable[[Sequence[AnyExample]], NDArray[np.float64]]
+"""Returns each example's probabilities of the labels."""
+_MIN_PREDICTED_EXAMPLES = 1000
 
 
 @dataclass(frozen=True)
@@ -88,6 +94,10 @@ class Mechanism(ABC):
     @abstractmethod
     def count_shares(self, dataset: SiteDataset) -> Sequence[float]:
         """Return the frequencies of the labels among a permit's training examples."""
+
+    @abstractmethod
+    def predict_shares(self, dataset: SiteDataset, classify: Classify) -> Sequence[float]:
+        """Return a model's mean probabilities of the labels, for a sample of a permit's training examples."""
 
     def read_shares(self) -> Sequence[float] | None:
         """Return the frequencies that an earlier call of `count_shares` has stored, if any."""
@@ -174,6 +184,13 @@ class _Plain(Mechanism):
         step = self._scope.require_policy().min_group_records
         return compute_shares(np.array([round_down_count(each, step) + (step - 1) / 2 for each in counts_S]))
 
+    def predict_shares(self, dataset: SiteDataset, classify: Classify) -> Sequence[float]:
+        examples, step = dataset.examples, self._scope.require_policy().min_group_records
+        size = min(len(examples), max(_MIN_PREDICTED_EXAMPLES, len(examples) // 5))
+        sample = random.Random(self._scope.start_digest).sample(examples, size)
+        # Rounded like the counts, so that no model can make it describe one record.
+        return compute_shares(step * (classify(sample).sum(axis=0) // step) + step / 2)
+
     def filter_metrics(self, metrics: Mapping[str, float]) -> Mapping[str, float]:
         return metrics
 
@@ -257,6 +274,13 @@ class _Private(Mechanism):
         assert row is not None
         return self._derive_shares(row)
 
+    def predict_shares(self, dataset: SiteDataset, classify: Classify) -> Sequence[float]:
+        # It has the sample and the noise of a step, and costs one: a patient's probabilities have a norm ≤ 1.
+        std, rate = self._settings.noise_multiplier, self._settings.sample_rate
+        sample = [dataset.examples[index] for (index,) in sample_patients(self.group(dataset), rate, 1)]
+        noise_S = sample_gaussian(len(self._strata), std if self._scope.site.adds_noise else 0.0)
+        return compute_shares(classify(sample).sum(axis=0) + noise_S, std)
+
     def read_shares(self) -> Sequence[float] | None:
         return None if (row := self._read_row()) is None else self._derive_shares(row)
 
@@ -274,9 +298,9 @@ class _Private(Mechanism):
     @property
     def _cost(self) -> int:
         """The inner round's training steps, or else one job."""
-        if self._scope.use != "train":
+        if self._scope.use != "train" or isinstance(request := self._scope.request, MeasureLabels):
             return 1
-        return len(self._scope.spec.training.select_steps(0, self._scope.request.inner_round.number))
+        return len(request.job.get_training(self._scope.spec).select_steps(0, request.inner_round.number))
 
     def _draw_row(self, dataset: SiteDataset) -> list[float] | None:
         """Return the task's one draw: the noisy counts by label, and then their total."""

@@ -36,6 +36,7 @@ from tier_local.messages import (
     FileReference,
     JobHeader,
     Mask,
+    MeasureLabels,
     Meta,
     Precheck,
     Request,
@@ -257,7 +258,7 @@ class Permit(TaskPermit):
         if (
             is_used
             or not self._scope.needs_records
-            or not isinstance(self.request, Train | Evaluate | Statistics | Validate)
+            or not isinstance(self.request, Train | MeasureLabels | Evaluate | Statistics | Validate)
         ):
             raise PolicyRefusalError(Rule.DATASETS, "the permit does not cover opening the records")
         select = partial(self.mechanism.select, partial(self._store.read, kind, cache, self.check))
@@ -294,6 +295,7 @@ class Permit(TaskPermit):
                 self._log_acceptance(result)
             case (
                 results.Update()
+                | results.MeasuredLabels()
                 | results.SiteVote()
                 | results.NoisyVote()
                 | results.Counts()
@@ -581,7 +583,13 @@ def _admit(scope: RequestScope) -> Workload:
 
 def _require_fit(request: Request, spec: TaskSpec) -> None:
     inner, training = request.inner_round, spec.training
-    if inner.number > training.max_inner_rounds:
+    if (offsets := request.job.label_offsets) is not None and not (
+        spec.corrects_label_mix and len(offsets) in (0, len(spec.data.labels or ()))
+    ):
+        raise InvalidInputError("the label offsets do not fit the task")
+    if isinstance(request, MeasureLabels) and not (request.job.measures_labels(spec) and inner.number == 1):
+        raise InvalidInputError("the job does not measure labels")
+    if inner.number > request.job.get_training(spec).max_inner_rounds:
         raise InvalidInputError(f"the task has no inner round {inner.number}")
     if inner.number == 1 and inner.start_digest and training.workflow != "cyclic":
         raise InvalidInputError("the first inner round must start from the parent")
@@ -593,22 +601,27 @@ def _require_fit(request: Request, spec: TaskSpec) -> None:
 
 def _require_budgets(scope: RequestScope, policy: Policy, workload: Workload) -> None:
     """Refuse now what could not be finished, or the earlier inner rounds would be spent in vain."""
-    training, mechanism, trains = scope.spec.training, create_mechanism(scope), scope.use == "train"
+    spec, job, mechanism = scope.spec, scope.request.job, create_mechanism(scope)
+    trains = workload.steps is not None
+    training, count = job.get_training(spec), workload.unpaid_steps if trains else 1
     replies = training.max_inner_rounds - scope.request.inner_round.number + 1 if trains else 1
-    if scope.spec.masks(scope.use) and mechanism.defers_masked_results:
+    if isinstance(scope.request, MeasureLabels):
+        # A repeated round measures again, which must not take a step from the last round.
+        count += spec.training.steps * max(0, (spec.max_rounds or 0) - job.round_number)
+    elif spec.masks(scope.use) and mechanism.defers_masked_results:
         # The masking key and the result are logged separately.
         replies *= 2
     with scope.lock_log() as (log, now_unix_s):
         require_replies(policy, log.rows, now_unix_s, replies)
         workload.require_steps(policy, log.rows, now_unix_s)
         require_granted_result(policy, scope.spec, scope.use, log.rows)
-    mechanism.admit(policy, workload.unpaid_steps if trains else 1)
+    mechanism.admit(policy, count)
 
 
 def _measure(scope: RequestScope, policy: Policy, records: int, paid_steps: int = 0) -> Workload:
     rounded, steps = round_down_count(records, policy.min_group_records), None
-    if scope.use == "train":
-        steps = scope.spec.training.select_steps(rounded, scope.request.inner_round.number)
+    if scope.use == "train" and not isinstance(request := scope.request, MeasureLabels):
+        steps = request.job.get_training(scope.spec).select_steps(rounded, request.inner_round.number)
     return Workload(scope.spec, records, steps, paid_steps)
 
 
@@ -620,6 +633,8 @@ def _get_result_type(request: Request, spec: TaskSpec) -> type[results.SiteResul
             return results.MaskingKey
         case Train():
             return results.EncryptedUpdate if spec.training.workflow == "swarm" else results.Update
+        case MeasureLabels():
+            return results.MeasuredLabels
         case Evaluate() if spec.has_noisy_votes:
             return results.NoisyVote
         case Evaluate():

@@ -15,6 +15,7 @@ from contracts.api.statistics import DatasetStatistics
 from contracts.buffers import split_buffer
 from contracts.digests import ZERO_DIGEST, format_digest
 from contracts.task import TaskSpec
+from contracts.task.label_correction import LabelMix
 from contracts.validation.statistics import ValidationStatistics
 from tier_local.common.devices import DeviceType
 from tier_local.learning.training.label_prior import Shift
@@ -23,6 +24,7 @@ from tier_local.messages import (
     AcceptanceReply,
     AverageReply,
     FileReference,
+    LabelMixReply,
     LossSums,
     MaskedValuesReply,
     MaskingKeyReply,
@@ -74,6 +76,13 @@ class Update(_Computed):
     def records(self) -> int:
         """The rounded or noisy count from which the site's weight follows; 0 if it is withheld."""
         return int(self.metrics.get("records", 0))
+
+
+@dataclass(frozen=True)
+class MeasuredLabels(_Computed):
+    """The labels' frequencies in the training records, and those that the round's parent predicts."""
+
+    mix: LabelMix
 
 
 @dataclass(frozen=True)
@@ -167,7 +176,7 @@ class MaskSeed:
     """The numbers of records by which the cohort was weighted."""
 
 
-FromRecords = Update | SiteVote | NoisyVote | Counts | Performance
+FromRecords = Update | MeasuredLabels | SiteVote | NoisyVote | Counts | Performance
 """The results that a budget pays for."""
 UnchargedResult = Acceptance | ModelReceipt | ProbeVote | Average | MaskingKey
 """The results that are logged, but that no budget pays for."""
@@ -192,6 +201,8 @@ def list_payloads(spec: TaskSpec, result: UnchargedResult | FromRecords) -> list
             adapter = _describe_file(kind, _iter_file(spec, result))
             metrics = {name: repr(value) for name, value in result.metrics.items()}
             return [adapter, Payload.from_json("metrics", metrics)] if metrics else [adapter]
+        case MeasuredLabels():
+            return [Payload.from_json("metrics", result.mix.model_dump(mode="json"))]
         case SiteVote() | ProbeVote():
             sums = {name: _format_sums(each) for name, each in result.sums.items()}
             return [Payload.from_json("loss_sums" if isinstance(result, SiteVote) else "probe_losses", sums)]
@@ -219,6 +230,8 @@ def build_reply(
             return _build_update_reply(result, publish(_iter_file(spec, result)))
         case EncryptedUpdate():
             return _build_update_reply(result.update, publish(result.chunks))
+        case MeasuredLabels():
+            return LabelMixReply(mix=result.mix)
         case SiteVote() | ProbeVote():
             sums = {name: LossSums.from_stratum_sums(each) for name, each in result.sums.items()}
             return VoteReply(sums=sums, probe_metric=result.metric if isinstance(result, ProbeVote) else None)

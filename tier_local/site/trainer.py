@@ -18,6 +18,7 @@ from tier_local.learning.training.schedule import compute_learning_rates
 from tier_local.learning.training.scoring import LOSS_DECIMALS
 from tier_local.learning.training.task_model import ProgressCallback
 from tier_local.site.cache import SiteCache
+from tier_local.site.label_mix import add_training_offsets
 from tier_local.site.model import SiteModel
 from tier_local.site.permit import PermittedRecords, TaskPermit
 from tier_local.site.policy.budgets import round_down_count
@@ -76,7 +77,7 @@ class Trainer:
         else:
             trained = self._model.learner.train(
                 self._start,
-                self._permit.mechanism.add_offsets(self._dataset),
+                add_training_offsets(self._permit, self._dataset),
                 self._seed,
                 self._request.job.round_number,
                 self._progress,
@@ -101,7 +102,7 @@ class Trainer:
 
         shift: Shift = {}
         if self._selection not in cache.private_inputs and (patients := mechanism.group(dataset)) is not None:
-            cache.private_inputs[self._selection] = mechanism.add_offsets(dataset), patients
+            cache.private_inputs[self._selection] = add_training_offsets(self._permit, dataset), patients
         if (private := cache.private_inputs.get(self._selection)) is None:
             gradient = learner.compute_gradient(self._start, dataset.examples, self._next_batch(cache), check)
         else:

@@ -600,6 +600,18 @@ class ModuleModel(TaskModel[ArrayExample]):
                 progress(done // len(adapters), len(examples))
         return losses
 
+    def classify(
+        self,
+        adapter: Tensors | None,
+        examples: Sequence[ArrayExample],
+        progress: ProgressCallback,
+        *,
+        separately: bool = False,
+    ) -> NDArray[np.float64]:
+        """Return the log-probabilities of a classification task's labels, `(B, S)`."""
+        logits, _ = self.collect_outputs(adapter, examples, progress, separately=separately)
+        return np.asarray(torch.stack(logits).double().log_softmax(dim=1))
+
     def collect_outputs(
         self,
         tensors: Tensors | None,

@@ -278,6 +278,12 @@ class Learner:
         """Return each example's results for a validation. See `LossEvaluator.score`."""
         return LossEvaluator(self._context).score(adapter, examples, progress, generate)
 
+    def classify(
+        self, adapter: Tensors, examples: Sequence[AnyExample], progress: ProgressCallback
+    ) -> NDArray[np.float64]:
+        """Return each example's probabilities of the labels. See `LossEvaluator.classify`."""
+        return LossEvaluator(self._context).classify(adapter, examples, progress)
+
     def run_self_test(self, adapter: Tensors, *, with_gradient: bool) -> None:
         """Raise the error of a model or device that fails on synthetic examples, and so would on all records.
 

@@ -1,11 +1,12 @@
 """Losses and scores of several adapters on the same examples, for votes and validations.
 
-Shapes: B examples, A adapters.
+Shapes: B examples, A adapters, S labels.
 """
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from typing import TypeVar
 
 import numpy as np
 import torch
@@ -16,6 +17,8 @@ from contracts.task.data import get_strata
 from tier_local.learning.training.context import LearnerContext
 from tier_local.learning.training.scoring import StratumSums, clip_losses
 from tier_local.learning.training.task_model import LOSS, AnyExample, ProgressCallback, Scores
+
+T = TypeVar("T")
 
 
 class LossEvaluator:
@@ -103,28 +106,44 @@ class LossEvaluator:
 
         An example on which the model fails has only the maximum loss.
         """
-        progress = self._boundary.exempt(progress)
-        score = partial(
-            self._context.kind.score_examples,
-            generate=generate,
-            separately=self._context.spec.isolates_patients,
-        )
-
-        def bisect(part: Sequence[AnyExample]) -> Sequence[Scores]:
-            progress(0, len(examples))
-            if scores := self._boundary.attempt(
-                "a score", lambda: score(self._model, adapter, part, progress)
-            ):
-                return scores
-            middle = len(part) // 2
-            return [*bisect(part[:middle]), *bisect(part[middle:])] if middle else [{LOSS: math.nan}]
-
-        results = bisect(examples) if examples else []
+        kind, separately = self._context.kind, self._context.spec.isolates_patients
+        score = partial(kind.score_examples, self._model, adapter, generate=generate, separately=separately)
+        failed: Scores = {LOSS: math.nan}
+        results = self._run_guarded(score, examples, progress, failed)
         losses = clip_losses(np.array([each[LOSS] for each in results])).tolist()
         return [
             {name: value for name, value in each.items() if not math.isnan(value)} | {LOSS: loss}
             for each, loss in zip(results, losses, strict=True)
         ]
+
+    def classify(
+        self, adapter: Tensors, examples: Sequence[AnyExample], progress: ProgressCallback
+    ) -> NDArray[np.float64]:
+        """Return each example's probabilities of the labels, `(B, S)`. They are 0 where the model fails."""
+        spec = self._context.spec
+        classify = partial(self._model.classify, adapter, separately=spec.isolates_patients)
+        failed_S = np.full(len(get_strata(spec.data)), -math.inf)
+        logs = self._run_guarded(lambda part, report: [*classify(part, report)], examples, progress, failed_S)
+        return np.nan_to_num(np.exp(np.reshape(logs, (len(examples), len(failed_S)))))
+
+    def _run_guarded(
+        self,
+        run: Callable[[Sequence[AnyExample], ProgressCallback], Sequence[T]],
+        examples: Sequence[AnyExample],
+        progress: ProgressCallback,
+        failed: T,
+    ) -> Sequence[T]:
+        """Return a result for each example, and `failed` for one on which the model raises an error."""
+        progress = self._boundary.exempt(progress)
+
+        def bisect(part: Sequence[AnyExample]) -> Sequence[T]:
+            progress(0, len(examples))
+            if results := self._boundary.attempt("a score", lambda: run(part, progress)):
+                return results
+            middle = len(part) // 2
+            return [*bisect(part[:middle]), *bisect(part[middle:])] if middle else [failed]
+
+        return bisect(examples) if examples else []
 
     def evaluate_unguarded(self, adapter: Tensors | None, examples: Sequence[AnyExample]) -> None:
         """Evaluate examples outside the error boundary, so that the model's error is raised."""

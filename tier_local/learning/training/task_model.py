@@ -196,6 +196,17 @@ class TaskModel(ABC, Generic[ExampleT]):
     ) -> dict[str, NDArray[np.float64]]:
         """Return each adapter's loss for every example. See `LossEvaluator.evaluate_per_example`."""
 
+    @abstractmethod
+    def classify(
+        self,
+        adapter: Tensors | None,
+        examples: Sequence[ExampleT],
+        progress: ProgressCallback,
+        *,
+        separately: bool = False,
+    ) -> NDArray[np.float64]:
+        """Return the log-probabilities of a classification task's labels, `(B, S)`."""
+
 
 class ShardedModel(TaskModel[ExampleT]):
     """One rank's part of a model under FSDP. Every pass gathers the blocks from all ranks.

@@ -25,6 +25,7 @@ _REPLIES_OUTSIDE_ROUNDS = 7
 _RESULT_USES: dict[str, JobKind] = {
     "adapter": "train",
     "gradient": "train",
+    "metrics": "train",
     "loss_sums": "evaluate",
     "statistics": "statistics",
     "validation": "validate",
@@ -110,7 +111,9 @@ def find_exceeded_daily_limit(
     training = spec.training
     # Every job starts with a precheck. A private result that is masked follows its masking key.
     per_update = 2 if spec.masks_updates and spec.privacy is not None else 1
-    replies = _REPLIES_OUTSIDE_ROUNDS + trainings * (1 + training.max_inner_rounds * per_update)
+    replies = _REPLIES_OUTSIDE_ROUNDS + trainings * (
+        1 + training.max_inner_rounds * per_update + spec.corrects_label_mix
+    )
     replies += 2 * votes * VOTE_JOBS if spec.votes_on_patients else 0
     steps = training.steps
     if records is not None:
@@ -128,7 +131,7 @@ def find_exceeded_daily_limit(
 
 def count_granted_results(spec: TaskSpec, rounds: int, use: JobKind) -> int:
     """Return how many updates, votes, statistics or validations a grant of this many rounds permits."""
-    per_attempt = {"train": spec.training.max_inner_rounds, "evaluate": VOTE_JOBS}
+    per_attempt = {"train": spec.training.max_inner_rounds + spec.corrects_label_mix, "evaluate": VOTE_JOBS}
     # Aborted rounds are repeated. Even a short task must last until the chain would pause it.
     repeats = max(rounds, ABORTS_UNTIL_PAUSE - 1)
     return (rounds + repeats) * per_attempt.get(use, 1)

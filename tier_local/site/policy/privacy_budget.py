@@ -50,7 +50,7 @@ _USES: dict[JobKind, str] = {
     "statistics": "statistics jobs",
     "validate": "validations",
 }
-_RESULT_KINDS = ("adapter", "gradient", "loss_sums", "statistics", "validation")
+_RESULT_KINDS = ("adapter", "gradient", "metrics", "loss_sums", "statistics", "validation")
 
 
 class TaskBudget(Privacy):

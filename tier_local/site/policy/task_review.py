@@ -109,8 +109,9 @@ def describe_task(spec: TaskSpec, grant: Grant | None = None) -> dict[str, Facts
             "`collegium hospital leakage` attacks a trial model here, also before you approve. It can show "
             "that the model leaks, but never that it does not"
         )
-    if training.counts_labels:
+    if training.counts_labels or spec.corrects_label_mix:
         egress["Training"] += f". They include your labels' {'noisy' if privacy else 'rounded'} frequencies"
+        egress["Training"] += ", and those that the model predicts" if spec.corrects_label_mix else ""
     if training.secure_aggregation:
         masked = "updates and votes" if spec.has_exact_votes else "updates"
         egress["Masking"] = f"your network's server sees {masked} only as sums over hospitals"

@@ -232,6 +232,7 @@ class RankWorker:
     compute_gradient = partialmethod(_run, "compute_gradient")
     evaluate = partialmethod(_run, "evaluate")
     evaluate_per_example = partialmethod(_run, "evaluate_per_example")
+    classify = partialmethod(_run, "classify")
     score = partialmethod(_run, "score")
 
     def _save_checkpoint(self, state: TrainingState) -> None:

@@ -201,6 +201,14 @@ class RemoteLearner:
         arguments = {"adapter": adapter, "generate": generate}
         return list(self._call("score", examples, arguments, progress, (0, len(examples))))
 
+    def classify(
+        self, adapter: Tensors, examples: Sequence[AnyExample], progress: ProgressCallback
+    ) -> NDArray[np.float64]:
+        """Return the result of `Learner.classify`. Every worker computes it."""
+        return np.asarray(
+            self._call("classify", examples, {"adapter": adapter}, progress, (0, len(examples)))
+        )
+
     def _call(
         self,
         method: str,
