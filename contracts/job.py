@@ -80,6 +80,12 @@ class Job(BaseModel):
         return spec.canonical_bytes().decode()
 
     @model_validator(mode="after")
+    def _check_trainable(self) -> Self:
+        if self.kind == "train":
+            self.spec.require_trainable()
+        return self
+
+    @model_validator(mode="after")
     def _check_candidates(self) -> Self:
         if self.candidates and (self.kind != "evaluate" or PARENT in self.candidates):
             raise ValueError(f"only an evaluation has candidates, and none may be named {PARENT!r}")

@@ -90,6 +90,7 @@ class Study:
         """Return the report as an HTML document without scripts or links to other files."""
         data, curves = self.spec.data, self.validation.overall.curves
         excess, shortfall = self._estimate_count_errors()
+        recalibrated = self.validation.recalibrated
         return _load_template().render(
             vars(self),
             data=data,
@@ -107,6 +108,8 @@ class Study:
             thresholds=MAIN_THRESHOLDS,
             sites=Forest.from_sites(self.validation),
             subgroups=Forest.from_subgroups(self.validation),
+            recalibrated_sites=recalibrated and Forest.from_sites(recalibrated),
+            recalibrated_subgroups=recalibrated and Forest.from_subgroups(recalibrated),
         )
 
     def _describe_trivial(self) -> str | None:
@@ -124,6 +127,8 @@ class Study:
         sections = {"data.options": spec["data"].get("options")} | {
             name: spec.get(name) for name in ("adapter", "training", "aggregation", "compression", "privacy")
         }
+        if self.spec.outer_optimiser.name != "none":
+            sections["outer_optimiser"] = spec["outer_optimiser"]
         return {
             name: ", ".join(f"{key} = {json.dumps(each, ensure_ascii=False)}" for key, each in values.items())
             for name, values in sections.items()

@@ -17,6 +17,7 @@ import collegium
 from collegium.task_folder import BuiltTask
 from contracts.digests import file_digest
 from contracts.errors import InvalidAdapterError, InvalidTaskSpecError
+from contracts.job import Job
 from contracts.protocol.terms import Terms
 from contracts.task import TaskSpec
 from contracts.task.outer_optimiser import OuterOptimiserError
@@ -82,6 +83,8 @@ def test_no_task_or_round_starts(spec: TaskSpec, tmp_path: Path) -> None:
     ):
         with pytest.raises(OuterOptimiserError):
             start()
+    with pytest.raises(ValueError, match="outer_optimiser: "):
+        Job(kind="train", spec=spec, parent_digest=digest)
 
 
 def test_a_run_predicts_exports_and_reports(old_run: collegium.Run, tmp_path: Path) -> None:
@@ -94,6 +97,22 @@ def test_a_run_predicts_exports_and_reports(old_run: collegium.Run, tmp_path: Pa
     assert all(
         (old_run.folder / each.name).read_bytes() == each.read_bytes() for each in MODEL.parent.iterdir()
     )
+
+
+def test_a_new_task_starts_from_the_model(old_run: collegium.Run, tmp_path: Path) -> None:
+    rows = [
+        {"who": n, "age": 20 + n % 60, "sex": "FM"[n % 2], "outcome": "AB"[n % 3 == 0]} for n in range(200)
+    ]
+    task = collegium.draft(rows, start_from=old_run.folder, private=False, model_cache=tmp_path / "models")
+    built = task.build(tmp_path / "task")
+    assert built.adapter_file.read_bytes() == built.spec.manifest.encode(old_run.load_adapter())
+
+
+def test_the_report_has_the_optimiser_and_the_recalibration(old_run: collegium.Run, tmp_path: Path) -> None:
+    html = old_run.report(tmp_path / "report.html").read_text()
+    after = json.loads((SAVED / "run/validation.json").read_text())["overall"]["metrics"]["oe_ratio"]
+    assert "nesterov" in html
+    assert f"{after['value']:.3f}" in html
 
 
 def test_a_validation_keeps_the_results_before_and_after_its_recalibration(old_run: collegium.Run) -> None:

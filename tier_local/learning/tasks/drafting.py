@@ -417,7 +417,7 @@ def _continue_from(
         changes["data"] = _get_layout(start) | earlier.data.model_dump(
             include={"test_share"}, exclude_unset=True
         )
-        settings = merge_settings(settings, {"data": {"dictionary": None}})
+        settings = merge_settings(settings, {"data": {"dictionary": None, "options": None}})
         if (labels := changes["data"].get("labels")) and {*labels} != {*settings["data"].get("labels", ())}:
             settings = merge_settings(settings, {"data": {"expected_shares": None}})
             changes["data"] |= earlier.data.model_dump(include={"expected_shares"}, exclude_unset=True)
