@@ -61,6 +61,15 @@ def _make_notes(count: int, seed: int, prevalence: float) -> Rows:
     ]
 
 
+def _make_codes(count: int, seed: int, prevalence: float) -> Rows:
+    """Return notes with a third label, which a fever tends to bring."""
+    rng, rows = random.Random(seed), _make_notes(count, seed, prevalence)
+    for row in rows:
+        if row["label"] == "n" and rng.random() < (0.9 if "fever" in row["text"] else 0.2):
+            row["label"] = "f"
+    return rows
+
+
 def _make_scans(count: int, seed: int, prevalence: float) -> Rows:
     """Return images of 8 by 8 pixels, whose upper half tends to be brighter in an event."""
     rng, rows = np.random.default_rng(seed), _make_stays(count, seed, prevalence)
@@ -89,9 +98,10 @@ def _make_diagnoses(count: int, seed: int) -> Rows:
 def _draft(name: str, *, votes: bool = True) -> collegium.Task:
     folder = make_scratch_folder()
     options = {"invented": True, "model_cache": folder / "cache", "warn": lambda _: None, **_ROUNDS}
-    if name == "notes":
+    if name in ("notes", "codes"):
         random_llama.write(folder / "base")
-        return collegium.draft(_make_notes(16, 100, 0.5), folder / "base", **options)
+        rows = _make_notes(16, 100, 0.5) if name == "notes" else _make_codes(16, 100, 1 / 3)
+        return collegium.draft(rows, folder / "base", **options)
     if name == "scans":
         return collegium.draft(_make_scans(16, 100, 0.5), kind="image-classification", **options)
     rows = _make_stays(16, 100, 0.5) if name == "stays" else _make_diagnoses(16, 100)
@@ -128,7 +138,8 @@ def _measure_unlike_risks() -> Iterator[Row]:
             row | {"site": f"{row['site']}-{at % 2}", "network": f"n{at % 2}"} for at, row in enumerate(rows)
         ]
         ratios[f"{cause} within networks"] = _compare_risks("stays", rows, "yes", network_column="network")
-    for name, make, event in (("notes", _make_notes, "y"), ("scans", _make_scans, "yes")):
+    others = ("notes", _make_notes, "y"), ("codes", _make_codes, "y"), ("scans", _make_scans, "yes")
+    for name, make, event in others:
         rows = [row | {"site": "small"} for row in make(small, 0, 0.2)]
         rows += [row | {"site": "large"} for row in make(large, 1, 0.02)]
         ratios[name] = _compare_risks(name, rows, event)

@@ -284,7 +284,8 @@ class ScriptedRound:
             adapter = f"no adapter of {proposer}".encode()
         else:
             # In a task that is weighted by size, each network states the first bytes of its address.
-            size = bytes.fromhex(proposer[2:6]).ljust(8, b"\0")[: get_proposal_format(self.spec).header_bytes]
+            header_bytes = get_proposal_format(self.spec).header_bytes
+            size = bytes.fromhex(proposer[2:6]).ljust(header_bytes, b"\0")[:header_bytes]
             adapter = size + build_adapter(int(proposer, 16), self.number)
         return Opening(
             **self._header(proposer),

@@ -269,6 +269,7 @@ class SimInner:
         self.jobs: Counter[str] = Counter()
         self.step = 0.3
         self.records = 0
+        self.label_mix = None
         self.evaluated: list[str] = []
         self.received: list[Job] = []
 
@@ -286,6 +287,7 @@ class SimInner:
             adapter=adapter,
             report=b'{"kind": "train"}',
             records=self.records,
+            label_mix=self.label_mix,
         )
 
     def evaluate(self, job: Job, files: JobFiles, out: Path) -> EvaluationResult:

@@ -130,8 +130,8 @@ class SimulatedNetwork:
     def validate(self, model: Path) -> NetworkValidation:
         return commands.validate_adapter(Network.read(self.file), self.spec, model, self.trained.parent)
 
-    def train(self, round_number: int = 1) -> Tensors:
-        job = commands.describe_job("train", self.spec, self.initial, round_number=round_number)
+    def train(self, round_number: int = 1, **fields: Any) -> Tensors:
+        job = commands.describe_job("train", self.spec, self.initial, round_number=round_number, **fields)
         self.report = commands.train(Network.read(self.file), *job, self.trained.parent)
         return self.spec.manifest.decode(self.trained.read_bytes())
 

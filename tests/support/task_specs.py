@@ -28,6 +28,12 @@ DOCUMENT: dict[str, Any] = {
     "training": {"steps": 1, "batch_size": 1, "learning_rate": 0.1, "seed": 1},
     "aggregation": {"rule": "mean"},
 }
+CORRECTED: dict[str, Any] = {
+    "schema": "collegium.task/4",
+    "data": DOCUMENT["data"] | {"stratum_weights": "examples"},
+    "aggregation": {"rule": "weighted_mean"},
+}
+"""The parts of a spec that `corrects_label_mix`."""
 
 
 def document(manifest: Manifest | None = None, **parts: Any) -> dict[str, Any]:
