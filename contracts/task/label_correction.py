@@ -17,10 +17,11 @@ from pydantic import BaseModel, Field
 
 from contracts.adapter.manifest import Buffer
 from contracts.aggregation.blocks import Float64Array
+from contracts.aggregation.weights import compute_network_weights
 from contracts.task import TaskSpec
 
 MAX_OFFSET = math.log(10)
-"""Nobody can check what a network states, so another trains for odds within this of its own patients'."""
+"""Nobody can check what a network states, so no label's logit moves by more."""
 MAX_LABELS = 1000
 LabelOffsets = Annotated[
     tuple[Annotated[float, Field(ge=-MAX_OFFSET, le=MAX_OFFSET)], ...], Field(max_length=MAX_LABELS)
@@ -60,11 +61,23 @@ class LabelMix(BaseModel, frozen=True, extra="forbid"):
 
 
 class StatedMix(NamedTuple):
-    """An accepted proposal's capped weight, and the size and the mix that it states."""
+    """The size and the mix that a network has stated in its accepted proposals."""
 
-    weight: int
     size: int
     mix: LabelMix | None
+
+
+StatedMixes = Mapping[str, StatedMix]
+"""By node."""
+
+
+def merge_mixes(earlier: StatedMixes, latest: StatedMixes) -> StatedMixes:
+    """Return each network's latest size and mix, so that one missed round does not end the correction."""
+    kept = {node: earlier[node].mix for node in latest if node in earlier}
+    return {
+        **earlier,
+        **{node: StatedMix(each.size, each.mix or kept.get(node)) for node, each in latest.items()},
+    }
 
 
 def count_mix_bytes(spec: TaskSpec) -> int:
@@ -78,17 +91,15 @@ def fill_sizes(sizes: Sequence[int]) -> list[int]:
     return [each or median for each in sizes]
 
 
-def compute_label_offsets(
-    spec: TaskSpec, accepted: Mapping[str, StatedMix], node: str
-) -> LabelOffsets | None:
-    """Return a network's `Job.label_offsets`, given the last final round's accepted proposals by node."""
-    if not accepted:
+def compute_label_offsets(spec: TaskSpec, stated: StatedMixes, node: str) -> LabelOffsets | None:
+    """Return a network's `Job.label_offsets`, given what the proposals behind the parent have stated."""
+    if not stated:
         return None
-    sizes = dict(zip(accepted, fill_sizes([each.size for each in accepted.values()]), strict=True))
-    weights_N, sizes_N = np.array([each.weight for each in accepted.values()]), np.array([*sizes.values()])
+    sizes = dict(zip(stated, fill_sizes([each.size for each in stated.values()]), strict=True))
+    weights_N, sizes_N = np.array([*compute_network_weights(sizes).values()]), np.array([*sizes.values()])
     if np.abs(weights_N / weights_N.sum() - sizes_N / sizes_N.sum()).sum() / 2 < _MAX_MOVED_WEIGHT:
         return None
-    mixes = {name: each.mix for name, each in accepted.items() if each.mix is not None}
+    mixes = {name: each.mix for name, each in stated.items() if each.mix is not None}
     if (own := mixes.get(node)) is None:
         return ()
     pooled = LabelMix.pool([*mixes.values()], [sizes[name] for name in mixes])

@@ -11,7 +11,7 @@ Example:
     ```
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -195,18 +195,14 @@ def weigh_proposals(
     """
     if not get_proposal_format(spec).header_bytes:
         return dict.fromkeys(digests, Weighting(1, 0))
-    sizes = {each: min(int.from_bytes(read_start(each, _SIZE_BYTES), "little"), MAX_SIZE) for each in digests}
+    sizes = {each: _read_size(read_start(each, _SIZE_BYTES)) for each in digests}
     return {each: Weighting(weight, sizes[each]) for each, weight in compute_network_weights(sizes).items()}
 
 
-def read_stated_mixes(
-    spec: TaskSpec, digests: Mapping[str, str], read_start: Callable[[str, int], Buffer]
-) -> dict[str, StatedMix]:
-    """Read the headers of a round's accepted proposals, by node, for a task that `corrects_label_mix`."""
-    weightings, size_bytes = weigh_proposals(spec, digests.values(), read_start), count_mix_bytes(spec)
-    return {
-        node: StatedMix(
-            *weightings[each], LabelMix.from_bytes(read_start(each, _SIZE_BYTES + size_bytes)[_SIZE_BYTES:])
-        )
-        for node, each in digests.items()
-    }
+def _read_size(header: Buffer) -> int:
+    return min(int.from_bytes(header[:_SIZE_BYTES], "little"), MAX_SIZE)
+
+
+def read_stated_mix(header: Buffer) -> StatedMix:
+    """Read the header of a proposal in a task that `corrects_label_mix`."""
+    return StatedMix(_read_size(header), LabelMix.from_bytes(header[_SIZE_BYTES:]))

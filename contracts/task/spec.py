@@ -280,8 +280,10 @@ class TaskSpec(SpecModel):
         data, training = self.data, self.training
         learns_mix = bool(data.labels) and data.stratum_weights == "examples" and not self.has_earlier_format
         is_builtin = is_builtin_kind(data.kind) and training.trainer == BUILTIN_TRAINER
-        # Tables pool their frequencies, and secure aggregation hides a hospital's.
-        is_excluded = training.averages_label_shares or training.secure_aggregation
+        # Tables pool their frequencies. The other two hide a hospital's from its server.
+        is_excluded = (
+            training.averages_label_shares or training.secure_aggregation or training.workflow == "swarm"
+        )
         if self.privacy is None:
             can_state = not training.gradient_averaging
         else:

@@ -14,7 +14,7 @@ from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Standing
 from contracts.quality import PlayedRound, review_rounds
 from contracts.task import TaskSpec
-from contracts.task.label_correction import StatedMix
+from contracts.task.label_correction import StatedMixes
 from contracts.task.parent import Parent, read_parent
 from contracts.validation.precision import (
     MAX_WIDTH,
@@ -67,7 +67,7 @@ class RoundResult:
         losses_after_nats: The same for `model`.
         voter_metric: A new model's metric on probe or held-out records.
         alert: Why a private task should not go on after this round.
-        stated_mixes: In a simulation, what the proposals in `model` state about labels.
+        stated_mixes: In a simulation, what the proposals behind `model` have stated about labels.
     """
 
     number: int
@@ -81,7 +81,7 @@ class RoundResult:
     losses_after_nats: Mapping[str, float]
     voter_metric: VoterMetric | None = None
     alert: QualityAlert | None = None
-    stated_mixes: Mapping[str, StatedMix] = field(default_factory=dict)
+    stated_mixes: StatedMixes = field(default_factory=dict)
 
 
 @dataclass(frozen=True)

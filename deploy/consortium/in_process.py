@@ -28,7 +28,7 @@ from contracts.protocol.phase import Phase
 from contracts.protocol.terms import DAY_S, Terms
 from contracts.protocol.views import ProposalView
 from contracts.task import TaskSpec
-from contracts.task.label_correction import StatedMix, compute_label_offsets
+from contracts.task.label_correction import StatedMixes, compute_label_offsets, merge_mixes
 from contracts.task.parent import Parent, read_parent
 from contracts.validation.results import Validation
 from contracts.validation.statistics import NetworkValidation
@@ -108,7 +108,7 @@ class InProcessConsortium:
 
     def _play_rounds(self, earlier: Sequence[RoundResult]) -> Iterator[RoundResult]:
         parent, stagnant_rounds = self._consortium.read_initial_adapter(), 0
-        mixes: Mapping[str, StatedMix] = {}
+        mixes: StatedMixes = {}
         for number in range(1, self._terms.rounds + 1):
             self._progress("rounds", number - 1, self._terms.rounds)
             result = earlier[number - 1] if number <= len(earlier) else self.play_round(number, parent, mixes)
@@ -119,9 +119,7 @@ class InProcessConsortium:
             if self._terms.stops_early(stagnant_rounds):
                 return
 
-    def play_round(
-        self, number: int, parent: Parent, mixes: Mapping[str, StatedMix] | None = None
-    ) -> RoundResult:
+    def play_round(self, number: int, parent: Parent, mixes: StatedMixes | None = None) -> RoundResult:
         """Train, vote and aggregate from this parent, which has these `RoundResult.stated_mixes`.
 
         Raises:
@@ -202,7 +200,7 @@ class InProcessConsortium:
                     read_parent(spec, digest, mmap_copy(state.files.path(digest))),
                     candidate.digest,
                 )
-                mixes = state.files.read_stated_mixes(spec, accepted) if spec.corrects_label_mix else {}
+                mixes = merge_mixes(mixes, state.files.read_stated_mixes(spec, accepted))
         honest = {
             names[node]: state.results[node]
             for node in voters
@@ -324,7 +322,7 @@ class _Round:
     files: RoundFiles
     names: Mapping[str, str]
     """The networks' names, by node."""
-    mixes: Mapping[str, StatedMix]
+    mixes: StatedMixes
     results: dict[str, EvaluationResult] = field(default_factory=dict)
     """Each voting node's latest evaluation, with the losses by digest."""
 

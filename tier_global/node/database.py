@@ -17,11 +17,12 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Literal, Self, TypeVar
 
-from pydantic import BaseModel, ConfigDict
+from pydantic import BaseModel, ConfigDict, TypeAdapter
 
 from contracts.api.rounds import VoterMetric
 from contracts.digests import Digest
 from contracts.protocol.messages import Attestation, Commit, Opening, Reveal
+from contracts.task.label_correction import StatedMixes
 from tier_global.rounds.stages import Stage
 
 Kind = Literal["proposal", "vote", "attestation"]
@@ -56,6 +57,12 @@ CREATE TABLE IF NOT EXISTS aggregates (
     inputs_digest TEXT NOT NULL,
     digest TEXT NOT NULL,
     PRIMARY KEY (task, round)
+) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS stated_mixes (
+    task INTEGER NOT NULL,
+    model_digest TEXT NOT NULL,
+    body TEXT NOT NULL,
+    PRIMARY KEY (task, model_digest)
 ) WITHOUT ROWID
 """
 MAX_FAILURES = 50
@@ -64,6 +71,7 @@ MAX_REASON_CHARACTERS = 500
 MAX_REFUSED_BUNDLES = 50
 """How many of the newest refused bundles are kept; a hostile hub can invent any number."""
 _BUSY_TIMEOUT_S = 10.0
+_MIXES: TypeAdapter[StatedMixes] = TypeAdapter(StatedMixes)
 
 
 class _Stored(BaseModel):
@@ -218,6 +226,20 @@ class NodeDatabase:
             "SELECT body FROM replies WHERE task = ? AND round = ? AND kind = 'vote'", (task, round_number)
         )
         return [StoredVote.model_validate_json(body) for (body,) in rows]
+
+    def store_mixes(self, task: int, model_digest: str, mixes: StatedMixes) -> None:
+        """Store what the proposals behind a model have stated about labels."""
+        self._connection.execute(
+            "INSERT OR REPLACE INTO stated_mixes VALUES (?, ?, ?)",
+            (task, model_digest, _MIXES.dump_json(mixes).decode()),
+        )
+
+    def find_mixes(self, task: int, model_digest: str) -> StatedMixes:
+        """Return what `store_mixes` has stored for a model, or nothing."""
+        row = self._connection.execute(
+            "SELECT body FROM stated_mixes WHERE task = ? AND model_digest = ?", (task, model_digest)
+        ).fetchone()
+        return {} if row is None else _MIXES.validate_json(row[0])
 
     def store_aggregate(self, task: int, round_number: int, inputs_digest: str, digest: str) -> None:
         """Store the digest of an aggregate that the node computed from a parent that it had verified.

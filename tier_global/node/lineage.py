@@ -15,6 +15,7 @@ from contracts.errors import InvalidAdapterError
 from contracts.protocol.phase import Phase
 from contracts.protocol.views import ProposalView, RoundView
 from contracts.task import TaskSpec
+from contracts.task.label_correction import merge_mixes
 from tier_global.errors import AggregateMismatchError, ChainUnavailableError
 from tier_global.node.database import NodeDatabase
 from tier_global.rounds.chain_view import JsonRpcChainView
@@ -44,6 +45,9 @@ class Lineage:
         except InvalidAdapterError:
             self.database.store_aggregate(self.task, number, _hash_inputs(view), ZERO_DIGEST)
             raise
+        if latest := files.read_stated_mixes(spec, _list_accepted(view)):
+            earlier = self.database.find_mixes(self.task, view.parent_digest)
+            self.database.store_mixes(self.task, digest, merge_mixes(earlier, latest))
         self.database.store_aggregate(self.task, number, _hash_inputs(view), digest)
         return digest
 
@@ -84,11 +88,6 @@ class Lineage:
                 raise AggregateMismatchError(self.task, number)
             for each in inputs - {view.aggregate_digest}:
                 files.remove(each)
-
-    def list_last_accepted(self, last_round: int) -> list[ProposalView]:
-        """Return the proposals in the task's model after ``last_round``; none if it is the initial one."""
-        views = (self.chain.round(self.task, number) for number in range(last_round, 0, -1))
-        return next(map(_list_accepted, filter(_is_in_force, views)), [])
 
     def is_forged(self, number: int, view: RoundView) -> bool:
         """Return whether a round's model is in force, although the node computed another one."""

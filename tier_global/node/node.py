@@ -27,7 +27,7 @@ from contracts.job import CANCEL_FILE, PARENT, Job, JobFiles, JobKind
 from contracts.protocol.messages import Attestation, Opening, Reveal
 from contracts.protocol.views import RoundView
 from contracts.task import TaskSpec
-from contracts.task.label_correction import LabelOffsets, compute_label_offsets
+from contracts.task.label_correction import compute_label_offsets
 from contracts.task.parent import Parent
 from contracts.task.recipe import Recipe
 from contracts.versions import NODE_MESSAGES, describe_mismatch
@@ -94,7 +94,6 @@ class _StageContext:
     schedule_round: int
     """The position in the learning rate schedule, which aborted rounds do not advance."""
     result_folder: Path
-    label_offsets: LabelOffsets | None
     """Keeps the results that cost ε for a round that repeats this one, with the same parent."""
 
 
@@ -229,7 +228,6 @@ class Node:
             result_folder = folder.adopt_result(f"{schedule_round}-{view.parent_digest}")
             try:
                 folder.adopt(view.parent_digest)
-                offsets = self._compute_label_offsets(request, folder, spec) if stage is Stage.TRAIN else None
                 self._lineage(request).verify(
                     folder.files, spec, view.parent_digest, request.round - 1, folder.adopt
                 )
@@ -238,32 +236,14 @@ class Node:
                 folder.prune_earlier_rounds()
             parent = folder.files.parent(spec, view.parent_digest)
             yield _StageContext(
-                stage,
-                request,
-                view,
-                folder,
-                spec,
-                parent,
-                deadline_unix_s,
-                schedule_round,
-                result_folder,
-                offsets,
+                stage, request, view, folder, spec, parent, deadline_unix_s, schedule_round, result_folder
             )
-
-    def _compute_label_offsets(
-        self, request: WorkRequest, folder: RoundFolder, spec: TaskSpec
-    ) -> LabelOffsets | None:
-        if not spec.corrects_label_mix:
-            return None
-        accepted = self._lineage(request).list_last_accepted(request.round - 1)
-        for each in accepted:
-            folder.adopt(each.adapter_digest)
-        return compute_label_offsets(spec, folder.files.read_stated_mixes(spec, accepted), self._address)
 
     def _build_job(
         self, work: _StageContext, kind: JobKind, candidates: dict[str, str | Recipe]
     ) -> tuple[Job, JobFiles]:
         task = work.request.task
+        mixes = self.database.find_mixes(task, work.parent.digest) if kind == "train" else {}
         job = Job(
             kind=kind,
             spec=work.spec,
@@ -275,7 +255,7 @@ class Node:
             # If the node was killed, the job of a phase that has ended since may still be running.
             concurrency_group=f"{task}-{self._address}",
             round_number=work.schedule_round,
-            label_offsets=work.label_offsets,
+            label_offsets=compute_label_offsets(work.spec, mixes, self._address),
             policy_digest=self.chain.approved_policy_digest(task, self._address),
         )
         return job, {digest: work.folder.files.path(digest) for digest in job.input_digests}

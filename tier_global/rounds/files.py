@@ -17,14 +17,14 @@ from contracts.digests import file_digest, sha256_digest
 from contracts.protocol.messages import MAX_REPORT_BYTES
 from contracts.protocol.views import ProposalView
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
-from contracts.task.label_correction import LabelMix, StatedMix
+from contracts.task.label_correction import LabelMix, StatedMixes
 from contracts.task.parent import Parent, open_parent
 from contracts.task.proposal import (
     Weighting,
     get_proposal_format,
     iter_proposal_chunks,
     open_proposal,
-    read_stated_mixes,
+    read_stated_mix,
     weigh_proposals,
 )
 
@@ -133,10 +133,13 @@ class RoundFiles:
         """Return the weights of a round's accepted proposals by digest, downloading their files if needed."""
         return weigh_proposals(spec, digests, partial(self._read_start, spec))
 
-    def read_stated_mixes(self, spec: TaskSpec, accepted: Iterable[ProposalView]) -> dict[str, StatedMix]:
-        """Return what accepted proposals state about labels, by node, downloading their files if needed."""
-        digests = {each.node: each.adapter_digest for each in accepted}
-        return read_stated_mixes(spec, digests, partial(self._read_start, spec))
+    def read_stated_mixes(self, spec: TaskSpec, accepted: Iterable[ProposalView]) -> StatedMixes:
+        """Return what valid proposals state about labels; nothing unless the task `corrects_label_mix`."""
+        header_bytes = get_proposal_format(spec).header_bytes
+        return {
+            each.node: read_stated_mix(self._read_start(spec, each.adapter_digest, header_bytes))
+            for each in (accepted if spec.corrects_label_mix else ())
+        }
 
     def _read_start(self, spec: TaskSpec, digest: str, size_bytes: int) -> bytes:
         with self.path(digest, get_proposal_format(spec).file_bytes).open("rb") as file:

@@ -75,6 +75,8 @@ class RoundCheckpoints:
         self._receipt_file = self._folder / f"{self._inner_round}.json"
         self._file = self._receipt_file.with_suffix(".checkpoint")
         self._request_digest = self._examples_digest = ""
+        # A round that measures labels may have fewer steps.
+        self._variant = ["measures_labels"] if request.job.measures_labels(spec) else []
 
     def count_paid_steps(self) -> int:
         """Count the steps of this and later inner rounds that an identical retry would not be charged for."""
@@ -91,7 +93,7 @@ class RoundCheckpoints:
             start: The adapter that the inner round starts from.
             records_version: Changes with the records file, the policy and the withdrawals.
         """
-        position = [self._task_folder.name, self._folder.name, self._inner_round]
+        position = [self._task_folder.name, self._folder.name, self._inner_round, *self._variant]
         request = json.dumps([_FORMAT, *position, records_version]).encode()
         self._request_digest = digest_chunks(chain([request], self._manifest.iter_chunks(start)))
         with self._logging_errors():

@@ -205,11 +205,12 @@ class _Handlers:
 
     def _measure_labels(self, request: MeasureLabels) -> results.MeasuredLabels:
         permit, parent = self.permit, self._load_adapters(request).distinct[PARENT]
-        model = load_model(permit, self.cache, parent, ProgressReporter(permit, self.on_progress))
+        model = load_model(permit, self.cache, parent, progress := ProgressReporter(permit, self.on_progress))
         dataset = permit.records(model.kind, self.cache.records).selection.training
-        # No progress: a private sample's size must stay secret.
+        # No progress by record: a private sample's size must stay secret.
         mix = measure_label_mix(permit, model, parent, dataset, lambda *_: permit.check())
         model.log_incidents(permit.site)
+        progress(1, 1)
         return results.MeasuredLabels(mix)
 
     def _evaluate(self, request: Evaluate) -> results.SiteResult:

@@ -188,7 +188,7 @@ class _Plain(Mechanism):
         examples, step = dataset.examples, self._scope.require_policy().min_group_records
         size = min(len(examples), max(_MIN_PREDICTED_EXAMPLES, len(examples) // 5))
         sample = random.Random(self._scope.start_digest).sample(examples, size)
-        # Rounded like the counts, so that no model can make it describe one record.
+        # Rounded like the counts.
         return compute_shares(step * (classify(sample).sum(axis=0) // step) + step / 2)
 
     def filter_metrics(self, metrics: Mapping[str, float]) -> Mapping[str, float]:

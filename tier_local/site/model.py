@@ -15,6 +15,7 @@ from tier_local.learning.kinds import load_kind
 from tier_local.learning.kinds.base import AnyKind
 from tier_local.learning.models import model_cache
 from tier_local.learning.plugins.store import find_kind_plugin
+from tier_local.messages import Train
 from tier_local.site.cache import SiteCache
 from tier_local.site.idle import evict_idle_models, return_freed_memory
 from tier_local.site.permit import Permit, TaskPermit
@@ -97,7 +98,8 @@ def load_model(permit: TaskPermit, cache: SiteCache, start: Tensors, progress: P
     """
     site, spec, request, limits = permit.site, permit.spec, permit.request, permit.read_policy().resources
     cache.select_limits(limits)
-    cache.is_mid_round = request.inner_round.number < request.inner_round.total
+    will_measure = isinstance(request, Train) and request.job.measures_labels(spec)
+    cache.is_mid_round = will_measure or request.inner_round.number < request.inner_round.total
     evict_idle_models(site.state_folder)
     kind = cache.kind = cache.kind or load_task_kind(site, spec)
     plan = select_workers(site, spec, request.job.kind)

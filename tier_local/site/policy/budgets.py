@@ -131,7 +131,7 @@ def find_exceeded_daily_limit(
 
 def count_granted_results(spec: TaskSpec, rounds: int, use: JobKind) -> int:
     """Return how many updates, votes, statistics or validations a grant of this many rounds permits."""
-    per_attempt = {"train": spec.training.max_inner_rounds + spec.corrects_label_mix, "evaluate": VOTE_JOBS}
+    per_attempt = {"train": spec.training.max_inner_rounds, "evaluate": VOTE_JOBS}
     # Aborted rounds are repeated. Even a short task must last until the chain would pause it.
     repeats = max(rounds, ABORTS_UNTIL_PAUSE - 1)
     return (rounds + repeats) * per_attempt.get(use, 1)
@@ -145,10 +145,14 @@ def require_granted_result(
     The server chooses round numbers and parents, so only the hospital's own log can tell how much was done.
     """
     digest = spec.digest  # Each access serializes and hashes the spec.
+    # Mixes of labels have the limit of the updates, but are counted apart from them.
+    is_mix = event is not None and event.payloads[0].kind == "metrics"
     sent = [
         each
         for each in select_events(rows, EgressEvent)
-        if each.task_digest == digest and _RESULT_USES.get(each.payloads[0].kind) == use
+        if each.task_digest == digest
+        and _RESULT_USES.get(kind := each.payloads[0].kind) == use
+        and (kind == "metrics") == is_mix
     ]
     total = _count_results(sent) + 1 if event is None else _count_results([*sent, event])
     rounds = policy.grants[digest].rounds

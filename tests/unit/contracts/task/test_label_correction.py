@@ -3,8 +3,19 @@
 import numpy as np
 import pytest
 
-from contracts.task.label_correction import MAX_OFFSET, LabelMix, StatedMix, compute_label_offsets
-from contracts.task.proposal import decode_proposal, iter_proposal_chunks, read_stated_mixes
+from contracts.task.label_correction import (
+    MAX_OFFSET,
+    LabelMix,
+    StatedMix,
+    compute_label_offsets,
+    merge_mixes,
+)
+from contracts.task.proposal import (
+    decode_proposal,
+    get_proposal_format,
+    iter_proposal_chunks,
+    read_stated_mix,
+)
 from tests.support.task_specs import CORRECTED, task_spec
 
 SPEC = task_spec(**CORRECTED)
@@ -12,7 +23,7 @@ SPEC = task_spec(**CORRECTED)
 
 def state(size, observed, predicted):
     mix = LabelMix(observed=(1 - observed, observed), predicted=(1 - predicted, predicted))
-    return StatedMix(1, size, mix)
+    return StatedMix(size, mix)
 
 
 @pytest.mark.parametrize(("small", "large"), [(0.2, 0.02), (0.02, 0.2), (0.5, 0.1)])
@@ -40,8 +51,14 @@ def test_networks_of_like_size_measure_nothing():
 
 @pytest.mark.parametrize("node", ["silent", "absent"])
 def test_a_network_without_a_mix_only_measures(node):
-    accepted = {"silent": StatedMix(1, 750, None), "large": state(7500, 0.02, 0.1)}
+    accepted = {"silent": StatedMix(750, None), "large": state(7500, 0.02, 0.1)}
     assert compute_label_offsets(SPEC, accepted, node) == ()
+
+
+def test_a_network_that_misses_a_round_or_a_measurement_keeps_its_mix():
+    earlier = {"small": state(750, 0.2, 0.1), "large": state(7500, 0.02, 0.1), "other": state(9, 0.5, 0.5)}
+    latest = {"small": StatedMix(750, None), "other": state(10, 0.1, 0.1)}
+    assert merge_mixes(earlier, latest) == earlier | {"other": latest["other"]}
 
 
 def test_a_liar_cannot_make_an_offset_exceed_the_limit():
@@ -53,7 +70,7 @@ def test_a_liar_cannot_make_an_offset_exceed_the_limit():
 def test_a_proposal_carries_the_mix(mix):
     adapter = {"a": np.ones((2, 3), np.float32)}
     file = b"".join(iter_proposal_chunks(SPEC, adapter, adapter, 750, mix))
-    (stated,) = read_stated_mixes(SPEC, {"node": "digest"}, lambda _, size: file[:size]).values()
+    stated = read_stated_mix(file[: get_proposal_format(SPEC).header_bytes])
     assert stated.size == 750
     assert (stated.mix and stated.mix.observed) == (mix and pytest.approx(mix.observed, abs=1e-5))
     assert np.array_equal(decode_proposal(SPEC, adapter, file)["a"], adapter["a"])

@@ -1,4 +1,4 @@
-"""A node derives its label offsets from the proposals of the last final round."""
+"""A node derives its label offsets from the proposals behind the parent."""
 
 import pytest
 
