@@ -46,6 +46,8 @@ probabilities = logits.softmax(dim=-1)"""
 IMAGE_COLUMNS = ("image", "pixels", "img", "dicom", "image_path")
 _INPUT_COLUMNS = (*IMAGE_COLUMNS, "file_name", "file_path", "path", "file")
 _MAX_SCRATCH_SIZE, _PRETRAINED_SIZE, _MAX_SIZE = 64, 224, 512
+_MAX_SHARED_CPU_SIZE = 32
+"""On a CPU, shared passes of DP-SGD take half the time at 28 pixels, and save none at 64."""
 _BRIGHTNESS_BINS = Bins([0.2, 0.4, 0.6, 0.8])
 
 
@@ -149,6 +151,12 @@ class ImageClassification(Classifier[ImageOptions]):
         from tier_local.extras.kinds.pretrained import attach_to_encoder
 
         return attach_to_encoder(model, adapter, self.data.kind)
+
+    def list_per_example_layers(self, model: nn.Module) -> Sequence[nn.Module]:
+        """Return the small network's trained layers, none of which mixes images."""
+        is_faster = self.options.image_size <= _MAX_SHARED_CPU_SIZE or next(model.parameters()).is_cuda
+        layers = model.modules() if self.model_folder is None and is_faster else ()
+        return [each for each in layers if isinstance(each, nn.Conv2d | nn.GroupNorm | nn.Linear)]
 
     def list_bins(self) -> Mapping[str, Sequence[str]]:
         """Return the bins of the images' mean brightness."""

@@ -299,15 +299,19 @@ def _join(parts: Sequence[Gradients]) -> Gradients:
 
 def _compute_together(model: TaskModel[Any], examples: Sequence[AnyExample]) -> Gradients:
     """Return each example's gradient from one pass."""
-    from opacus.grad_sample import compute_linear_grad_sample
+    from opacus.grad_sample import GradSampleModule
 
+    samplers = GradSampleModule.GRAD_SAMPLERS
     gradients: dict[Tensor, Tensor] = {}
 
     def on_backward(layer: nn.Module, inputs: Tensor, backprops: Tensor) -> None:
-        gradients.update(compute_linear_grad_sample(layer, [inputs], backprops))
+        gradients.update(
+            samplers[nn.Linear if isinstance(layer, nn.Linear) else type(layer)](layer, [inputs], backprops)
+        )
 
     def on_forward(layer: nn.Module, args: tuple[Tensor], output: Tensor) -> None:
-        if args[0].shape[:-1] not in ((len(examples),), (len(examples), examples[0].length)):
+        rows = args[0].shape[: -1 if isinstance(layer, nn.Linear) else 1]
+        if rows not in ((len(examples),), (len(examples), examples[0].length)):
             raise RuntimeError("a layer did not get one row per example, so patients cannot be clipped")
         output.register_hook(partial(on_backward, layer, args[0].detach()))  # type: ignore[no-untyped-call]
 

@@ -113,7 +113,7 @@ class TaskModel(ABC, Generic[ExampleT]):
         dtype: The dtype of the activations.
         budget: Limits the size of every pass. The caller of `backward` applies it; other methods do so
             themselves.
-        per_example_layers: Linear layers that hold all trainable weights, and from which DP-SGD may take
+        per_example_layers: Layers that hold all trainable weights, and from which DP-SGD may take
             per-example gradients in a shared pass. Empty unless the model is known never to mix its rows.
         shared_pass_rows: Pad every such pass to this many rows, so that not even rounding depends on other
             patients. None for a model whose rows are too costly for that.
