@@ -149,7 +149,8 @@ def _measure_unlike_risks() -> Iterator[Row]:
 
 
 def _compare_risks(name: str, rows: Rows, event: str, **options: object) -> float:
-    run = _simulate(name, rows, SEEDS[0], site_column="site", **options)
+    # The notes say nothing about the event, which would pause the task.
+    run = _simulate(name, rows, SEEDS[0], site_column="site", pause=False, **options)
     risk = fmean(row[f"probability_{event}"] for row in run.predict(rows))
     return risk / fmean(row["label"] == event for row in rows)
 
