@@ -355,7 +355,7 @@ def _recommend_for_private_language_model(given: DraftSettings) -> DraftSettings
     """Let a network's hospitals share their noise, and keep a classifier or an extraction calibrated."""
     has_rounds = get_setting(given, "training.inner_rounds", 1) != 1
     has_server = get_setting(given, "training.workflow", "fedavg") == "fedavg"
-    extracts = get_setting(given, "data.json_schema")
+    extracts = get_setting(given, "data.json_schema") or get_setting(given, "data.multi_label")
     return {
         "training": {"gradient_averaging": has_server and not has_rounds},
         "privacy": {"calibrated": True if extracts or get_setting(given, "data.labels") else None},

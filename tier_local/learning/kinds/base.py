@@ -210,7 +210,8 @@ class DraftRequest:
         earlier_task: The task whose model is continued, if it is known.
         delta: The δ of a private task, if the user has chosen it.
         is_invented: Whether the user has stated that the rows describe nobody.
-        epsilon: The ε of a private task whose adapter the kind may choose, and whose size it may refuse.
+        epsilon: The ε of a private task that starts untrained, and may be refused for its size.
+        has_own_adapter: Whether the author's options decide the adapter, so that the kind may not.
         patients: Those of all hospitals together, if they are not the sample's.
     """
 
@@ -230,6 +231,7 @@ class DraftRequest:
     delta: float | None = None
     is_invented: bool = False
     epsilon: float | None = None
+    has_own_adapter: bool = False
     patients: int | None = None
 
     @property

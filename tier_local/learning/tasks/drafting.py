@@ -31,7 +31,6 @@ from contracts.task.draft import WAIVER_NOTICE, Draft
 from contracts.task.probes import NO_SCORES_NOTICE
 from contracts.task.proposal import get_proposal_format
 from contracts.task.spec import PLACEHOLDER_NAME
-from contracts.task.tags import get_tags
 from contracts.task.training import BUILTIN_TRAINER, MIN_MASKING_SITES
 from contracts.validation.precision import (
     DEFAULT_NETWORKS,
@@ -40,6 +39,7 @@ from contracts.validation.precision import (
     describe_precision,
     estimate_precision,
 )
+from contracts.validation.statistics import counts_facts
 from tier_local.common.errors import InputErrors, InvalidInputError, as_invalid_input
 from tier_local.common.files import DEFAULT_CACHE
 from tier_local.extras.flockit import FlockitConfig
@@ -51,6 +51,7 @@ from tier_local.learning.data.mapping import KEEPS_ANY_SHARE, TomlSource, load_t
 from tier_local.learning.data.tables import DataSource, open_tables
 from tier_local.learning.kinds.base import DraftRequest
 from tier_local.learning.kinds.fields import TARGET_ROLES
+from tier_local.learning.kinds.language.private_recipe import count_needed_patients
 from tier_local.learning.kinds.registry import DEFAULT_KIND, import_kind, load_drafter
 from tier_local.learning.models import model_cache as models
 from tier_local.learning.models.auto_class import load_config
@@ -212,8 +213,7 @@ def draft(
     is_default = private is None and epsilon is None
     require_valid_numbers(rounds, epsilon, delta, patients)
     epsilon = choose_epsilon(private, epsilon, delta)
-    is_tagger = get_tags(kind or DEFAULT_KIND).tags_words
-    has_own_adapter = bool((kind and not is_tagger) or blocks or config or freeze_a or start or public_texts)
+    has_own_adapter = bool(blocks or config or freeze_a or start or public_texts)
     if epsilon and model and not (kind or blocks or config):
         # Noise would drown the gradients of a larger adapter, where a small one can learn the task.
         freeze_a |= start is None or (isinstance(start.settings, Lora) and start.settings.freeze_a)
@@ -292,7 +292,8 @@ def draft(
         earlier_task=start.task if start else None,
         delta=delta,
         is_invented=invented,
-        epsilon=None if has_own_adapter else epsilon,
+        epsilon=None if start else epsilon,
+        has_own_adapter=has_own_adapter,
         patients=patients or (DEFAULT_NETWORKS * INVENTED_HOSPITAL_SIZE if invented else None),
     )
     with as_invalid_input(ProtocolError):
@@ -553,14 +554,21 @@ def _report(task: Task, warn: Callable[[str], None]) -> None:
 
 
 def _quote_results(spec: TaskSpec) -> str:
-    """Return what the benchmarks have found for this kind of output."""
-    if spec.data.labels:
-        found = "privacy.lora, a classifier keeps 80 to 90% of the accuracy that it has with --no-private"
-    elif get_json_schema(spec.data) is not None:
-        found = "writing.quick, a small model finds diseases with an F1 of 0.34 after 5,000 patients"
-    else:
-        found = "privacy.lora, a small model's loss on short answers falls by 0.85 nats after 3,600 patients"
-    return f"in the benchmark {found}, and less unless a network's hospitals share their noise"
+    """Return what has been measured for this kind of output, with a small model."""
+    data, unshared = spec.data, "and less unless a network's hospitals share their noise"
+    if data.labels:
+        return f"in the benchmark privacy.lora, 3,600 patients keep 82% of the accuracy, {unshared}"
+    if get_json_schema(data) is not None:
+        return f"in the benchmark writing.quick, 5,000 patients give an F1 of 0.34 for diseases, {unshared}"
+    if counts_facts(data):
+        return "a set of labels is trained like an extraction, but no benchmark measures it"
+    if isinstance(spec.adapter, Lora) and spec.adapter.freeze_a:
+        needed = count_needed_patients(spec.require_privacy().epsilon)
+        return (
+            "only the last layer is trained, which learns the texts' style but little of their content. "
+            f"If all hospitals together have {needed:,} patients or more, state that with --patients"
+        )
+    return "with 2,000 to 10,000 patients, the loss on short answers was 1.46 to 1.38 nats (ADR 0135)"
 
 
 def _install(plugin: Path, cache: Path, progress: Callable[[str], None]) -> Plugin:

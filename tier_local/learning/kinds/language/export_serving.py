@@ -47,6 +47,10 @@ def write_serving_files(
         has_modelfile = write_modelfile(encoder.tokenizer, generation, encoder.data.max_tokens, folder)
         if has_modelfile and not encoder.label_token_ids:
             commands.append(f"ollama create {slugify(spec.name) or 'model'} --file {MODELFILE}")
+            notes = (
+                " Ollama splits some models' prompts into other tokens, and does not trim messages, so "
+                "compare its responses with those of `collegium predict`."
+            )
     if encoder.label_token_ids:
         notes = " Ollama ignores `logit_bias`, so it can respond with text that is no label."
     if encoder.label_token_ids and "logit_bias" not in request:

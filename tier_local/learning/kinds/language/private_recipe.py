@@ -56,8 +56,9 @@ def require_extraction_patients(patients: int, epsilon: float) -> None:
     """Raise `InvalidInputError` if the noise would leave an extraction with little or nothing to find."""
     if patients < (needed := count_needed_patients(epsilon)):
         raise InvalidInputError(
-            f"with differential privacy at ε = {epsilon:g}, an extraction needs about {needed:,} patients in "
-            f"all hospitals together, but there are {patients:,}, from whom the model would learn to find "
-            "too little. If the hospitals have more than this sample, state their number with "
-            "--patients. Otherwise add hospitals, or pass --no-private (in Python, private=False)"
+            f"with differential privacy at ε = {epsilon:g}, an extraction or a set of labels needs about "
+            f"{needed:,} patients in all hospitals together, but there are {patients:,}, from whom the model "
+            "would learn to find too little. If the hospitals have more than this sample, state their "
+            "number with --patients. Otherwise add hospitals that share their noise, or pass --no-private "
+            "(in Python, private=False)"
         )

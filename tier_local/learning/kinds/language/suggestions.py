@@ -175,9 +175,14 @@ class _DatasetStats:
         """Whether the task gets a schema."""
         return self.structured_share >= MIN_COVERAGE
 
+    @property
+    def has_facts(self) -> bool:
+        """Whether completions are JSON or sets of labels, for which an empty one is an easy answer."""
+        return self.is_extraction or "labels" in self.roles
+
     def labels(self) -> tuple[str, ...] | None:
         """Return the sorted labels if the dataset looks like a classification task, otherwise None."""
-        if self.reasoning or "labels" in self.roles or self.is_extraction:
+        if self.reasoning or self.has_facts:
             return None
         is_system_shared = self.systems.count_patients().keys() == {self.system} == self.systems.find_shared()
         if self.multi_turn or not is_system_shared or len(self.system) > _MAX_SYSTEM_CHARACTERS:
@@ -234,6 +239,11 @@ def suggest_settings(request: DraftRequest) -> DraftSettings:
         return merge_settings(settings, suggest_attention_adapter(model))
     if not request.freeze_a:
         return settings
+    if request.is_private and stats.has_facts:
+        raise InvalidInputError(
+            "with a frozen A, only the last layer is trained, from which a private extraction or set of "
+            "labels learns to find nothing; omit --freeze-a, --public-texts and --start-from"
+        )
     block, name, inputs = find_last_linear_layer(model)
     adapter = {"rank": min(256, inputs // 2), "target_modules": [name], "layers_to_transform": [block]}
     rate = _FROZEN_A_RATE if get_setting(settings, "data.labels") else _FROZEN_A_TEXT_RATE
@@ -254,7 +264,7 @@ def require_data(request: DraftRequest) -> None:
         with errors.collect():
             unit: PrivacyUnit = "patient" if "patient" in stats.roles else "record"
             require_small_delta(request.delta, len(stats.records) // max(1, request.sites), unit)
-    if request.epsilon is not None and stats.is_extraction:
+    if request.epsilon is not None and stats.has_facts:
         with errors.collect():
             require_extraction_patients(request.patients or len(stats.records), request.epsilon)
     if stats.records and "image" in stats.roles:
@@ -301,10 +311,10 @@ def _detect_layouts(request: DraftRequest) -> tuple[dict[RowFile, ConversationLa
 
 def _should_adapt_attention(request: DraftRequest, stats: _DatasetStats) -> bool:
     """Return whether a private task writes, and has the patients for more than the last layer."""
-    if request.epsilon is None or not stats.records:
+    if request.epsilon is None or request.has_own_adapter or not stats.records:
         return False
     has_patients = (request.patients or len(stats.records)) >= count_needed_patients(request.epsilon)
-    return stats.is_extraction or (has_patients and stats.labels() is None)
+    return stats.has_facts or (has_patients and stats.labels() is None)
 
 
 def _adapt_top_blocks(model: Path, count: int, rate: float) -> DraftSettings:

@@ -365,7 +365,29 @@ def test_private_text_adapts_the_attention_if_it_has_the_patients(tmp_path, dist
     assert not spec.training.single_pass
 
 
-@pytest.mark.parametrize(("options", "needed"), [({}, "2,000"), ({"patients": 5000, "epsilon": 2}, "8,000")])
+def test_a_private_set_of_labels_is_trained_and_refused_like_an_extraction(tmp_path):
+    rows = [{"text": f"Note {at}", "labels": ["gout", "asthma"][: at % 3]} for at in range(40)]
+    spec = draft(tmp_path, rows, private=None, patients=5000).spec
+    assert (spec.data.multi_label, spec.is_calibrated, spec.adapter.layers_to_transform) == (
+        True,
+        True,
+        "all",
+    )
+    with pytest.raises(InvalidInputError, match="2,000 patients"):
+        draft(tmp_path / "few", rows, private=None)
+
+
+def test_a_private_extraction_never_gets_only_the_last_layer(tmp_path):
+    rows = build_rows([{"dose": at % 2} for at in range(40)])
+    (texts := tmp_path / "public.txt").write_text("A public text.")
+    with pytest.raises(InvalidInputError, match="learns to find nothing"):
+        draft(tmp_path, rows, private=None, patients=5000, public_texts=texts)
+
+
+@pytest.mark.parametrize(
+    ("options", "needed"),
+    [({}, "2,000"), ({"blocks": 1, "private": True}, "2,000"), ({"patients": 5000, "epsilon": 2}, "8,000")],
+)
 def test_too_few_patients_for_a_private_extraction_are_refused_before_the_download(tmp_path, options, needed):
     rows = build_rows([{"dose": at % 2} for at in range(40)])
     with pytest.raises(InvalidInputError, match=f"{needed} patients"):
