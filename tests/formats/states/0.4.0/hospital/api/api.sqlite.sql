@@ -33,8 +33,8 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1799524963,'uid 0','host','submit records for task 0xf2ef0e7a173d0ab45950df531c9928f14c69f31de671eb7e3625d989f86e92fb',NULL,NULL,NULL,'started',NULL,'7a9caf6526eb4be29397a1db0b350b7b','0xd8905e5da0a89d7e658bd8cbf5eed2433a85db763efaec87c592a3a95dfd6f44','0x0000000000000000000000000000000000000000000000000000000000000000','0xdb605a1cbd77b4abe0687a8cb291aa008a67076d6114e8b26091fe3a7ea78f37');
-INSERT INTO "audit_log" VALUES(2,1799524963,'uid 0','host','submit records for task 0xf2ef0e7a173d0ab45950df531c9928f14c69f31de671eb7e3625d989f86e92fb',NULL,NULL,NULL,'done',NULL,'e7299b44ae7b4050a9f83c0741a6e71a','0xb7c0f458df5f62bb0f34591f888395cede5ef919fdab5d3431fc39c649958874','0xdb605a1cbd77b4abe0687a8cb291aa008a67076d6114e8b26091fe3a7ea78f37','0x1d824f9ad7c3a87a5909658e652b95b9808ee9d7d4483d9f35fc414e377971c7');
+INSERT INTO "audit_log" VALUES(1,1799579865,'uid 0','host','submit records for task 0xf2ef0e7a173d0ab45950df531c9928f14c69f31de671eb7e3625d989f86e92fb',NULL,NULL,NULL,'started',NULL,'b0cc3a93650b47009c235644944a2f49','0xd8905e5da0a89d7e658bd8cbf5eed2433a85db763efaec87c592a3a95dfd6f44','0x0000000000000000000000000000000000000000000000000000000000000000','0xb917d349e66fe3948259e697b1e433cacc873a3d7cafdd860d518404dc7602db');
+INSERT INTO "audit_log" VALUES(2,1799579865,'uid 0','host','submit records for task 0xf2ef0e7a173d0ab45950df531c9928f14c69f31de671eb7e3625d989f86e92fb',NULL,NULL,NULL,'done',NULL,'4a13759285914ba8b109874d038e798d','0xb7c0f458df5f62bb0f34591f888395cede5ef919fdab5d3431fc39c649958874','0xb917d349e66fe3948259e697b1e433cacc873a3d7cafdd860d518404dc7602db','0x6632108ac8d7cff2cfe048f17fb54fd09235ddc2e7e839d04c8c1b6033d0ad60');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -53,12 +53,12 @@ CREATE TABLE sent_notices (
 	day BIGINT NOT NULL, 
 	PRIMARY KEY (digest)
 );
-CREATE INDEX ix_audit_log_principal ON audit_log (principal);
 CREATE INDEX ix_audit_log_task ON audit_log (task);
 CREATE INDEX ix_audit_log_node ON audit_log (node);
 CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
-CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
+CREATE INDEX ix_audit_log_principal ON audit_log (principal);
 CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
+CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
 DELETE FROM "sqlite_sequence";
 COMMIT;
 PRAGMA user_version = 0;

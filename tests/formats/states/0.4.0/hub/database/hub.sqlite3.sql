@@ -32,9 +32,9 @@ CREATE TABLE api_tokens (
 	issuers JSON NOT NULL, 
 	UNIQUE (secret_hash)
 );
-INSERT INTO "api_tokens" VALUES(1799524899,'the hub',NULL,1,'5d2fb82a8ffe25cad7b333ac48cc775900d92230fab59415a47d66d3fa1ace43','first admin','admin',NULL,NULL,1807300899,'[]');
-INSERT INTO "api_tokens" VALUES(1799524899,'the hub',NULL,2,'2948270bc6bed8f59d74ebc72539271529cd6a25dbcc2bb64307207f070cc352','first auditor','auditor',NULL,NULL,1807300899,'[]');
-INSERT INTO "api_tokens" VALUES(1799524899,'the hub',NULL,3,'f154fec75bf7036add2389b1cfd1eae3dcaa8c5c4fed97c9dfefa28a99b7a767','coordinator','coordinator',NULL,NULL,1807300899,'[]');
+INSERT INTO "api_tokens" VALUES(1799579832,'the hub',NULL,1,'b754c94e8a1eba62cc77b7d1fd43c5284a51ea039909a5717b985b279ba61ea7','first admin','admin',NULL,NULL,1807355832,'[]');
+INSERT INTO "api_tokens" VALUES(1799579832,'the hub',NULL,2,'b7874f5ecdc91d295f48cd7c5bfaf64dc818126bc55bd71b14a910758e3e7f8a','first auditor','auditor',NULL,NULL,1807355832,'[]');
+INSERT INTO "api_tokens" VALUES(1799579832,'the hub',NULL,3,'0d6186a486bc056f85712a513d2c475e64d48fa631e12832763ead92ec8e4523','coordinator','coordinator',NULL,NULL,1807355832,'[]');
 CREATE TABLE audit_check (
 	begun_unix_s BIGINT NOT NULL, 
 	checked_rows BIGINT NOT NULL, 
@@ -72,11 +72,11 @@ CREATE TABLE audit_log (
 	PRIMARY KEY (number), 
 	UNIQUE (previous_hash)
 );
-INSERT INTO "audit_log" VALUES(1,1799524899,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'d875357915f348c09dec33de954818f7',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0x091ac4f835102043de90bdc266c3564452df91915a8f1e07c13eb9e566a34f83');
-INSERT INTO "audit_log" VALUES(2,1799524899,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'f27e0b9e3e4245ed9a0ff460f1c6e014',NULL,'0x091ac4f835102043de90bdc266c3564452df91915a8f1e07c13eb9e566a34f83','0x06554621c5c83e5361940b94f64394d360dbc35b25d2cef1b6420dbbcaa76158');
-INSERT INTO "audit_log" VALUES(3,1799524899,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'8bb6396a854945b2bdd2551fc6c67a58',NULL,'0x06554621c5c83e5361940b94f64394d360dbc35b25d2cef1b6420dbbcaa76158','0xfe30431e80ee257d6ca553ca35295621dff4a12990cae53a13102da9714f6283');
-INSERT INTO "audit_log" VALUES(4,1799524899,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'e82004af6174445abeee2b8457428cbf',NULL,'0xfe30431e80ee257d6ca553ca35295621dff4a12990cae53a13102da9714f6283','0x98a8066b4dc19428f5d211b4e1ba76bc88399401be137c6a2f0b96982fe003fc');
-INSERT INTO "audit_log" VALUES(5,1799524901,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'4529442faa61416fbf6d488a91df72b2',NULL,'0x98a8066b4dc19428f5d211b4e1ba76bc88399401be137c6a2f0b96982fe003fc','0xf4e5b2c618f91a8ccf2fda70eaeb94ef8973403c71260f1366579a3c31fb2d63');
+INSERT INTO "audit_log" VALUES(1,1799579832,'uid 0','host','migrate',NULL,NULL,NULL,'done',NULL,'0fd01f48c2ea41459e2bc7f1cc8fab57',NULL,'0x0000000000000000000000000000000000000000000000000000000000000000','0xaaf2339c61917f3ac80c514a7d250ea0d7b4b8023e5640ce4c35ba28f054df5f');
+INSERT INTO "audit_log" VALUES(2,1799579832,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'eade12951bff4900ba7eb9f2341d6e17',NULL,'0xaaf2339c61917f3ac80c514a7d250ea0d7b4b8023e5640ce4c35ba28f054df5f','0xb5decef199629e117b4f5bfcb6404e512b8e0560441aead63063562ee362d821');
+INSERT INTO "audit_log" VALUES(3,1799579832,'uid 0','host','first_token',NULL,NULL,NULL,'done',NULL,'6fabd25361f745dfb12777a418301f28',NULL,'0xb5decef199629e117b4f5bfcb6404e512b8e0560441aead63063562ee362d821','0xc5d71f4ac7297cb7055fbc4ed6a3da50254f965ae2684d5b69e5c4073f5d2850');
+INSERT INTO "audit_log" VALUES(4,1799579832,'uid 0','host','renew_coordinator',NULL,NULL,NULL,'done',NULL,'aed7517f67724becb7b8b6cbddd49bd0',NULL,'0xc5d71f4ac7297cb7055fbc4ed6a3da50254f965ae2684d5b69e5c4073f5d2850','0x85ef8a9d8756c8fb9720a0c6ac3a02aecd248f139d881d9b76e318c2f0a158ac');
+INSERT INTO "audit_log" VALUES(5,1799579833,'uid 0','host','deploy_contracts',NULL,NULL,NULL,'done',NULL,'56c19b5ace3e42958ddc2d762fa39193',NULL,'0x85ef8a9d8756c8fb9720a0c6ac3a02aecd248f139d881d9b76e318c2f0a158ac','0x8bca2296a97c65ac030344268e54949fe690044a5de889c887dbf604e2d2b017');
 CREATE TABLE audit_refusals (
 	kind VARCHAR(64) NOT NULL, 
 	principal VARCHAR(200) NOT NULL, 
@@ -90,14 +90,14 @@ CREATE TABLE chain_blocks (
 	hash VARCHAR(66) NOT NULL, 
 	PRIMARY KEY (number)
 );
-INSERT INTO "chain_blocks" VALUES(1,'0x2c5ed63e38ce866ad49d081fca88822fdc1575971cc306336f210499a019b2b8');
-INSERT INTO "chain_blocks" VALUES(2,'0x9f9cefa1cac17477b822826a09e60b7cfad1ce215f7e7e3ae89ba550378d5480');
-INSERT INTO "chain_blocks" VALUES(3,'0x23f967050082e5ae9393b35bc44871ffcde177e3dae78d10c4a12405ab143dc0');
-INSERT INTO "chain_blocks" VALUES(4,'0x5568fedc509d3bb4f95b1c15bb9b756c4ca6022e25f4fa529722cc2f35c15a77');
-INSERT INTO "chain_blocks" VALUES(5,'0xeaba6fb5081918d5d880daa141ea58034d0082536edfa26281d0e50d7abeb36f');
-INSERT INTO "chain_blocks" VALUES(6,'0x2a56050f6f6dd066841e7d625fe906adf45eb94baa04d45986c38db8333799b7');
-INSERT INTO "chain_blocks" VALUES(7,'0xfecf8bc37b5099b6d7c753d1888c746e8d73481528fdb218e484b9d1002d0542');
-INSERT INTO "chain_blocks" VALUES(8,'0x13ff300b3fdee20c5b15bc9adddc75722b51c3c0b5d70f6f2e2765d47c09cfd5');
+INSERT INTO "chain_blocks" VALUES(1,'0x04259961868d37d754e1fa2f6d2d3e5b1967e29349ee0f7e22f60dcee339a528');
+INSERT INTO "chain_blocks" VALUES(2,'0x0430e3855c21a16f1919b212780c8f7a40032689f19472335dbe1dc610e278ef');
+INSERT INTO "chain_blocks" VALUES(3,'0x167e07a6279cc0055035fa9e295fe549a5f8344ce5b2dae7f60fbd8ce33035aa');
+INSERT INTO "chain_blocks" VALUES(4,'0x1afefa60f4e0082b274228498af95f1b329227e330257b651e73f9035a1d0eb7');
+INSERT INTO "chain_blocks" VALUES(5,'0x9b6d3f50ea9e7a1ff5d8ca64012b7d349e731d54b2adaa4f4aba2bd99a9f0f4e');
+INSERT INTO "chain_blocks" VALUES(6,'0x47cc6a7270988d057eb31e8e7e29dc9f4445e6c45eb51f3bb1dbca2ab901fdc9');
+INSERT INTO "chain_blocks" VALUES(7,'0x721fce8d262c9b6dd54d1bc4c99b239f4103c4819290c70cbd1598f08b30b2ab');
+INSERT INTO "chain_blocks" VALUES(8,'0x28300ef30b95339628c179e74e08d1ea7295e0c377eb7d0bea350c86168ef708');
 CREATE TABLE chain_cursor (
 	id BIGINT NOT NULL, 
 	number BIGINT NOT NULL, 
@@ -107,7 +107,7 @@ CREATE TABLE chain_cursor (
 	final_number BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-INSERT INTO "chain_cursor" VALUES(1,8,'0x13ff300b3fdee20c5b15bc9adddc75722b51c3c0b5d70f6f2e2765d47c09cfd5','0xfecf8bc37b5099b6d7c753d1888c746e8d73481528fdb218e484b9d1002d0542',1799524900,8);
+INSERT INTO "chain_cursor" VALUES(1,8,'0x28300ef30b95339628c179e74e08d1ea7295e0c377eb7d0bea350c86168ef708','0x721fce8d262c9b6dd54d1bc4c99b239f4103c4819290c70cbd1598f08b30b2ab',1799579833,8);
 CREATE TABLE chain_documents (
 	kind VARCHAR(20) NOT NULL, 
 	"key" VARCHAR(100) NOT NULL, 
@@ -117,7 +117,7 @@ CREATE TABLE chain_documents (
 	PRIMARY KEY (kind, "key", block)
 );
 INSERT INTO "chain_documents" VALUES('council','',1,2,'{"changed_block":1,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":null,"pay_weights_percent":{}}');
-INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":"0x704E1E2721eF8C3e3633282EdE372C0C546573de","pay_weights_percent":{}}');
+INSERT INTO "chain_documents" VALUES('council','',2,NULL,'{"changed_block":2,"members":["0x3c4Aa6dE5170410bB467984f24e71172D0795649","0x5a196adBdA82cf97297147009B1e3C968b383126","0xf3e8BB33Abf5deFDF4E28dd2637223b09Ab8Ad01"],"threshold":2,"helper":"0xB1e68D75154AEe58Ec1b0886745Cc9A5EfBb5cA3","pay_weights_percent":{}}');
 CREATE TABLE chain_labels (
 	label VARCHAR(20) NOT NULL, 
 	value VARCHAR(100) NOT NULL, 
@@ -191,8 +191,8 @@ CREATE TABLE event_stream (
 	node VARCHAR(42), 
 	facts JSON NOT NULL
 );
-INSERT INTO "event_stream" VALUES(1,1799524901,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
-INSERT INTO "event_stream" VALUES(2,1799524901,'council.helper_named',NULL,NULL,NULL,'{"helper": "0x704E1E2721eF8C3e3633282EdE372C0C546573de"}');
+INSERT INTO "event_stream" VALUES(1,1799579834,'council.changed',NULL,NULL,NULL,'{"threshold": 2}');
+INSERT INTO "event_stream" VALUES(2,1799579834,'council.helper_named',NULL,NULL,NULL,'{"helper": "0xB1e68D75154AEe58Ec1b0886745Cc9A5EfBb5cA3"}');
 CREATE TABLE flower_runs (
 	id INTEGER NOT NULL, 
 	task BIGINT NOT NULL, 
@@ -447,29 +447,29 @@ CREATE TABLE worker_lease (
 	expires_unix_s BIGINT NOT NULL, 
 	PRIMARY KEY (id)
 );
-CREATE INDEX ix_audit_log_principal ON audit_log (principal);
 CREATE INDEX ix_audit_log_task ON audit_log (task);
 CREATE INDEX ix_audit_log_node ON audit_log (node);
 CREATE INDEX ix_audit_log_body_digest ON audit_log (body_digest);
-CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
+CREATE INDEX ix_audit_log_principal ON audit_log (principal);
 CREATE INDEX ix_audit_refusals_principal ON audit_refusals (principal);
+CREATE INDEX ix_audit_refusals_since_unix_s ON audit_refusals (since_unix_s);
 CREATE INDEX ix_grants_token ON grants (token);
 CREATE UNIQUE INDEX ix_chain_documents_current ON chain_documents (kind, "key") WHERE replaced_block IS NULL;
-CREATE INDEX ix_chain_documents_block ON chain_documents (block);
 CREATE INDEX ix_chain_documents_replaced ON chain_documents (replaced_block) WHERE replaced_block IS NOT NULL;
+CREATE INDEX ix_chain_documents_block ON chain_documents (block);
 CREATE INDEX ix_chain_labels_key ON chain_labels (label, "key");
 CREATE INDEX ix_chain_labels_block ON chain_labels (block);
-CREATE INDEX ix_outbox_status ON outbox (status);
-CREATE INDEX ix_outbox_round ON outbox (task, round);
-CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
 CREATE INDEX ix_outbox_not_final ON outbox (is_final, block_number);
 CREATE INDEX ix_outbox_block_number ON outbox (block_number);
+CREATE INDEX ix_outbox_node ON outbox (node, changed_unix_s);
+CREATE INDEX ix_outbox_status ON outbox (status);
+CREATE INDEX ix_outbox_round ON outbox (task, round);
 CREATE INDEX ix_transactions_slot ON transactions (sender, nonce);
 CREATE INDEX ix_event_stream_round ON event_stream (task, round);
 CREATE INDEX ix_enrolments_node ON enrolments (node);
 CREATE INDEX ix_withdrawals_node ON withdrawals (node);
-CREATE INDEX ix_idempotency_keys_account ON idempotency_keys (account);
 CREATE INDEX ix_idempotency_keys_claimed_unix_s ON idempotency_keys (claimed_unix_s);
+CREATE INDEX ix_idempotency_keys_account ON idempotency_keys (account);
 CREATE INDEX ix_flower_runs_round ON flower_runs (task, round);
 CREATE INDEX ix_sessions_token ON sessions (token);
 CREATE INDEX ix_sessions_user ON sessions (user);

@@ -5,8 +5,7 @@ CREATE TABLE aggregates (
     inputs_digest TEXT NOT NULL,
     digest TEXT NOT NULL,
     PRIMARY KEY (task, round)
-) WITHOUT ROWID
-;
+) WITHOUT ROWID;
 CREATE TABLE failures (
     task INTEGER NOT NULL,
     round INTEGER NOT NULL,
@@ -16,7 +15,7 @@ CREATE TABLE failures (
     failed_at TEXT NOT NULL,
     PRIMARY KEY (task, round, stage)
 ) WITHOUT ROWID;
-INSERT INTO "failures" VALUES(1,1,'train','too_late','the phase had ended','2027-01-09T20:01:42.111Z');
+INSERT INTO "failures" VALUES(1,1,'train','too_late','the phase had ended','2027-01-10T11:17:14.679Z');
 CREATE TABLE refused_bundles (
     digest TEXT PRIMARY KEY,
     messages INTEGER NOT NULL,
@@ -31,5 +30,12 @@ CREATE TABLE replies (
     stored_at TEXT NOT NULL DEFAULT (strftime('%Y-%m-%dT%H:%M:%fZ', 'now')),
     PRIMARY KEY (task, round, kind, context)
 ) WITHOUT ROWID;
+CREATE TABLE stated_mixes (
+    task INTEGER NOT NULL,
+    model_digest TEXT NOT NULL,
+    body TEXT NOT NULL,
+    PRIMARY KEY (task, model_digest)
+) WITHOUT ROWID
+;
 COMMIT;
 PRAGMA user_version = 0;

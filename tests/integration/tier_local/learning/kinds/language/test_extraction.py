@@ -367,14 +367,15 @@ def test_private_text_adapts_the_attention_if_it_has_the_patients(tmp_path, dist
 
 def test_a_private_set_of_labels_is_trained_and_refused_like_an_extraction(tmp_path):
     rows = [{"text": f"Note {at}", "labels": ["gout", "asthma"][: at % 3]} for at in range(40)]
-    spec = draft(tmp_path, rows, private=None, patients=5000).spec
+    columns = {"prompt": "text", "labels": "labels"}
+    spec = draft(tmp_path, rows, private=None, columns=columns, patients=5000).spec
     assert (spec.data.multi_label, spec.is_calibrated, spec.adapter.layers_to_transform) == (
         True,
         True,
         "all",
     )
     with pytest.raises(InvalidInputError, match="2,000 patients"):
-        draft(tmp_path / "few", rows, private=None)
+        draft(tmp_path / "few", rows, private=None, columns=columns)
 
 
 def test_a_private_extraction_never_gets_only_the_last_layer(tmp_path):
