@@ -104,7 +104,7 @@ class JobHeader(_StrictModel):
 
     def get_training(self, spec: TaskSpec) -> Training:
         """Return the task's training, without the step of DP-SGD whose budget pays for `MeasureLabels`."""
-        if spec.privacy is None or not self.measures_labels(spec):
+        if not (spec.has_noisy_updates and self.measures_labels(spec)):
             return spec.training
         return spec.training.model_copy(update={"steps": spec.training.steps - 1})
 

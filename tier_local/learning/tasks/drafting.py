@@ -51,7 +51,6 @@ from tier_local.learning.data.mapping import KEEPS_ANY_SHARE, TomlSource, load_t
 from tier_local.learning.data.tables import DataSource, open_tables
 from tier_local.learning.kinds.base import DraftRequest
 from tier_local.learning.kinds.fields import TARGET_ROLES
-from tier_local.learning.kinds.language.private_recipe import count_needed_patients
 from tier_local.learning.kinds.registry import DEFAULT_KIND, import_kind, load_drafter
 from tier_local.learning.models import model_cache as models
 from tier_local.learning.models.auto_class import load_config
@@ -563,10 +562,9 @@ def _quote_results(spec: TaskSpec) -> str:
     if counts_facts(data):
         return "a set of labels is trained like an extraction, but no benchmark measures it"
     if isinstance(spec.adapter, Lora) and spec.adapter.freeze_a:
-        needed = count_needed_patients(spec.require_privacy().epsilon)
         return (
             "only the last layer is trained, which learns the texts' style but little of their content. "
-            f"If all hospitals together have {needed:,} patients or more, state that with --patients"
+            "If the hospitals have thousands of patients, state their number with --patients"
         )
     return "with 2,000 to 10,000 patients, the loss on short answers was 1.46 to 1.38 nats (ADR 0135)"
 
