@@ -27,7 +27,7 @@ _Fields = Mapping[str, Any]
 
 
 class _Kind(Protocol):
-    """What a draft needs of `ModuleKind`, which imports this module."""
+    """The methods of `ModuleKind` that a draft calls. That class imports this module."""
 
     defaults: Any
     options: Any
